@@ -298,8 +298,8 @@ impl<P: Positions> Subscription<P> {
     /// Also call it periodically while no event arrives, so that the position keeps up with the store
     /// and older history can be discarded.
     ///
-    /// The call blocks the thread, with [`FilePositions`] for two syncs to disk. In a task, call it where
-    /// blocking is allowed, such as in tokio's `spawn_blocking`.
+    /// The call blocks the thread: [`FilePositions`] syncs to disk twice. In a task, call it where blocking
+    /// is allowed, such as in tokio's `spawn_blocking`.
     ///
     /// ```
     /// # use kvwatch::{Builder, Change, Selector, Subscription, WatchOptions, subscription::FilePositions};

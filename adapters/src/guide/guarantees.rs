@@ -5,6 +5,7 @@
 //!
 //! [apply-loop]: crate::guide::cost#keep-an-apply-loop-short
 //! [drain]: crate::guide::shutdown#stop-one-consumer-with-select
+//! [failures]: crate::guide::writers#failures-between-commit-and-publish
 //! [freshness]: https://github.com/kvwatch/kvwatch/blob/main/docs/concepts.md#freshness
 //! [in-async-code]: crate::guide::writers#in-async-code
 //! [limits-of-isolation]: https://github.com/kvwatch/kvwatch/blob/main/docs/internals/design.md#limits-of-isolation

@@ -11,9 +11,8 @@ use crate::Bookmark;
 /// Keeps each position in its own small text file. Storing a position replaces the file atomically and
 /// syncs it, so a crash leaves either the old position or the new one.
 ///
-/// Each store blocks the thread for two syncs, of the file and of its directory, and so does
-/// [`Subscription::ack`](crate::Subscription::ack). In a task, acknowledge where blocking is allowed, such as in
-/// tokio's `spawn_blocking`.
+/// Storing a position, as [`Subscription::ack`](crate::Subscription::ack) does, blocks the thread for two syncs: of the
+/// file and of its directory. In a task, acknowledge where blocking is allowed, such as in tokio's `spawn_blocking`.
 ///
 /// Names may contain any characters, and are case-sensitive on every system. A name that is too long
 /// for a file name fails with the system's error. Names of up to 80 bytes always fit.

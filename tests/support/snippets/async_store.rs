@@ -1,4 +1,4 @@
-/// Longer than any healthy call of the database.
+/// Longer than any healthy database call.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const RESET: &str = "the database has lost commits: build a new engine";
 
@@ -13,7 +13,7 @@ struct Store {
 }
 
 impl Store {
-    /// Cancel safe: if the change is committed, watchers get its event or a lag.
+    /// Cancel safe: if the change is committed, watchers get its event, a lag or a reset.
     async fn write(&self, change: Change) -> Result<Revision> {
         // This lock orders the commits. It moves into the task, which outlives a cancelled caller.
         let mut locked = Arc::clone(&self.publisher).lock_owned().await;
@@ -30,6 +30,7 @@ impl Store {
                 publisher.lost(last)?;
             }
             let revision = committed?;
+            // A repeated revision shows lost commits.
             if revision <= publisher.revision() {
                 locked.take().ok_or(RESET)?.reset_async().await?;
                 return Err(RESET.into());

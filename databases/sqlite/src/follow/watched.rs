@@ -247,13 +247,12 @@ impl Watched {
     /// write, which could make the next step of the migration fail. The changes of a migrated table are not
     /// published until then, and its watchers get a lag. Default: 1 s.
     ///
-    /// The repair waits for this delay after each commit, until these waits add up to 10 delays. It also waits for open
-    /// transactions, and that time does not count. With a WAL, it waits only for the write lock once 60 delays have passed.
-    /// Both limits count from the last schema change. After a checkpoint of the application, reads that overlap without a
-    /// gap count as one long read, until the next commit.
+    /// Each commit restarts this delay, for at most 10 delays in all. Waits for open transactions come on top. With a WAL, the
+    /// repair ignores readers after 60 delays, but still needs the write lock. A schema change restarts both limits. After a
+    /// checkpoint of the application, reads that overlap without a gap count as one long read, until the next commit.
     ///
-    /// By default, a writer that commits a batch every 5 s thus delays the repair for about a minute. So does Litestream, which keeps
-    /// a read open. To avoid the wait, run `kvwatch install` after the migration, before the application writes again.
+    /// By default, back-to-back transactions of 5 s can delay the repair for about a minute. So does Litestream, which keeps a read
+    /// open. To avoid the wait, run `kvwatch install` after the migration, before the application writes again.
     ///
     /// The driver cannot see two kinds of read. Use [`Driver::suspend`] for a migration that has them:
     ///
