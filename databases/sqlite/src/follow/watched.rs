@@ -249,7 +249,7 @@ impl Watched {
     ///
     /// Each commit restarts this delay, for at most 10 delays in all. Waits for open transactions come on top. With a WAL, the
     /// repair ignores readers after 60 delays, but still needs the write lock. A schema change restarts both limits. After a
-    /// checkpoint of the application, reads that overlap without a gap count as one long read, until the next commit.
+    /// checkpoint of the application, reads that overlap without a gap delay the repair like one long read, until the next commit.
     ///
     /// By default, back-to-back transactions of 5 s can delay the repair for about a minute. So does Litestream, which keeps a read
     /// open. To avoid the wait, run `kvwatch install` after the migration, before the application writes again.
