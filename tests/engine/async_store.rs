@@ -109,7 +109,7 @@ mod tests {
     fn store_on(database: Database, publisher: Publisher) -> Store {
         Store {
             database,
-            publisher: Arc::new(Mutex::new(publisher.into())),
+            publisher: Arc::new(Mutex::new(Some(publisher))),
         }
     }
 
@@ -230,7 +230,7 @@ mod tests {
         let write = |key| timeout(Duration::from_secs(60), store.write(Change::put(key, "1")));
 
         store.database.is_silent.store(true, Relaxed);
-        assert!(!matches!(write("unsent").await, Ok(Ok(_))));
+        write("unsent").await.expect("it ends").unwrap_err();
         store.database.is_silent.store(false, Relaxed);
         let written = write("later").await.expect("the lock is free again");
         assert_eq!(written.unwrap(), 1);
