@@ -2,12 +2,13 @@
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{Ipv4Addr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use tempfile::TempDir;
+use tokio::net::TcpSocket;
 
 use super::Certificates;
 
@@ -19,8 +20,16 @@ pub fn free_port() -> u16 {
     let first = std::process::id().wrapping_mul(97);
     std::iter::repeat_with(|| first.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)))
         .map(|number| 20_000 + (number % 12_000) as u16)
-        .find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
+        .find(|port| can_bind(*port))
         .expect("the ports do not end")
+}
+
+/// The probe must not listen. A process that another thread starts keeps the socket until its `exec`. A client could
+/// connect to it instead of its server, and would then get a reset.
+fn can_bind(port: u16) -> bool {
+    let socket = TcpSocket::new_v4().expect("a socket");
+    socket.set_reuseaddr(true).expect("a socket option");
+    socket.bind((Ipv4Addr::LOCALHOST, port).into()).is_ok()
 }
 
 /// A folder in memory if possible: etcd's syncs to disk would take most of a comparison's time.
