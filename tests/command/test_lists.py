@@ -109,6 +109,8 @@ class ForumTest(CommandTest):
     def test_a_hidden_author_causes_no_retry(self):
         self.sql("UPDATE posts SET author_id = 7")
         self.open()
+        # Otherwise the first state may lack that update, and the new author would cause a request later.
+        run("await map.sync()")
         self.load_authors()
         run("await people.ready; window.calls = 0; people.select = async () => calls++")
         self.sql("INSERT INTO posts VALUES(1000, 1, '', 7)")
