@@ -56,6 +56,10 @@ mod plain {
         runtime.block_on(hub.unwatched());
         apply(&runtime, &mut watches, 2);
         apply(&runtime, &mut watches, 3);
+        // A process that another test starts keeps the old listener until its `exec`, and `serve` would fail to bind.
+        eventually("the port is free", || {
+            std::net::TcpStream::connect(address).is_err()
+        });
         runtime.spawn(serve(hub, address));
         assert_eq!(client.lines(6).join(" "), "PUT app/index 2 PUT app/index 3");
     }
