@@ -3,7 +3,7 @@ FROM rust:1.95-bookworm AS build
 WORKDIR /source
 COPY . .
 RUN cargo build --release --locked --package kvwatch-cli --package kvwatch-server --features kvwatch-server/mimalloc \
-    && python3 packaging/licenses.py kvwatch-cli kvwatch-server > LICENSE-THIRD-PARTY
+    && python3 tools/packaging/licenses.py kvwatch-cli kvwatch-server > LICENSE-THIRD-PARTY
 
 # The scripts of `kvwatch run` need a shell.
 FROM debian:bookworm-slim

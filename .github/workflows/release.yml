@@ -33,7 +33,7 @@ jobs:
           persist-credentials: false
       - name: Compare the tag with the version
         if: github.event_name == 'push'
-        run: test "$GITHUB_REF_NAME" = "v$(packaging/version)"
+        run: test "$GITHUB_REF_NAME" = "v$(tools/packaging/version)"
       - uses: actions/setup-python@v6
         with:
           python-version: "3.13"
@@ -48,10 +48,10 @@ jobs:
         run: make dist && rm dist/SHA256SUMS
       - name: Build the packages of this platform
         if: matrix.runner != 'ubuntu-24.04'
-        run: pip install -r packaging/requirements.txt && python packaging/programs.py
+        run: pip install -r tools/packaging/requirements.txt && python tools/packaging/programs.py
       - name: Build the packages for musl
         if: matrix.runner == 'ubuntu-24.04-arm'
-        run: python packaging/programs.py --musl
+        run: python tools/packaging/programs.py --musl
       - name: Use the wheel
         run: |
           pip install --no-index --find-links dist kvwatch
@@ -61,7 +61,7 @@ jobs:
       - name: Use the npm packages
         run: |
           mkdir trial && cd trial
-          ../packaging/npm/pack .
+          ../tools/packaging/npm/pack .
           cp ../dist/kvwatch-cli-*.tgz .
           rm -f ./*-musl-*.tgz
           echo '{}' > package.json

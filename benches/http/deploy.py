@@ -1,11 +1,10 @@
 """`make bench-deploy`: the cost of restarting three instances in turn behind nginx, and the time of `sync()`.
 
-The maps are real LiveMaps in Node. The baseline uses the released module, which loads whole states. Needs Linux.
+The maps are real LiveMaps in Node. Needs Linux.
 """
 
 import argparse
 import contextlib
-import dataclasses
 import os
 import resource
 import sqlite3
@@ -26,14 +25,6 @@ from usage import cpu_seconds
 
 TEAMS = 10
 SYNCS = 50
-
-
-@dataclasses.dataclass
-class Cost:
-    """The cost of one move."""
-
-    bytes: float
-    cpu: float
 
 
 class Instance(Process):
@@ -68,13 +59,11 @@ def balancer(instances: list[Instance]) -> str:
     return f"upstream kvwatch {{ {servers} }} server {{ listen 80; location / {{ {proxy} }} }}"
 
 
-def deploy(options: argparse.Namespace, cluster: Cluster, directory: Path, is_baseline: bool) -> Cost:
-    name = "baseline" if is_baseline else "digests"
-    kvwatch = options.baseline if is_baseline and options.baseline else options.kvwatch
+def deploy(options: argparse.Namespace, cluster: Cluster, directory: Path) -> None:
     with contextlib.ExitStack() as stack:
 
         def start(port: int) -> Instance:
-            instance = Instance(kvwatch, cluster.url(), directory, port)
+            instance = Instance(options.kvwatch, cluster.url(), directory, port)
             stack.callback(instance.kill)
             return instance
 
@@ -83,12 +72,12 @@ def deploy(options: argparse.Namespace, cluster: Cluster, directory: Path, is_ba
         stack.callback(nginx.kill)
         url = nginx.url()
         maps = stack.enter_context(Maps(directory, are_eager=False))
-        tabs = [maps.open(url, token(sub=str(user), team=user % TEAMS), is_baseline) for user in range(options.maps)]
+        tabs = [maps.open(url, token(sub=str(user), team=user % TEAMS)) for user in range(options.maps)]
         loaded = maps.traffic()
         cpu = -sum(instance.cpu() for instance in instances)
         for nth, old in enumerate(instances):
             cpu += old.stop()
-            tag = f"{name} {nth}"
+            tag = f"restart {nth}"
             cluster.sql(f"UPDATE tasks SET tag = '{tag}' WHERE id / {TEAMS} IN (0, {options.rows // 2 + nth})")
             for user, tab in enumerate(tabs):
                 tab.wait_for(f"tasks/{user % TEAMS},{user % TEAMS}", tag)
@@ -99,9 +88,7 @@ def deploy(options: argparse.Namespace, cluster: Cluster, directory: Path, is_ba
         reports = [tab.report() for tab in tabs]
         assert all(report["size"] == options.rows for report in reports)
         moves = sum(report["states"] - 1 for report in reports)
-        cost = Cost(traffic / moves, cpu / moves)
-        print(f"{name}: {moves} moves, each with {cost.bytes / 1e3:.1f} kB and {cost.cpu * 1e3:.2f} ms of CPU time")
-        return cost
+        print(f"{moves} moves, each with {traffic / moves / 1e3:.1f} kB and {cpu / moves * 1e3:.2f} ms of CPU time")
 
 
 def measure_sync(name: str, kvwatch: str, source: str, directory: Path) -> None:
@@ -125,7 +112,6 @@ def measure_sync(name: str, kvwatch: str, source: str, directory: Path) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description="Measures a deployment of three instances of `kvwatch serve`.")
     parser.add_argument("kvwatch", help="the path of the command")
-    parser.add_argument("--baseline", help="another build, which serves the released module's maps")
     parser.add_argument("--maps", type=int, default=1000)
     parser.add_argument("--rows", type=int, default=1000, help="per map")
     options = parser.parse_args()
@@ -140,9 +126,7 @@ def main() -> None:
         for name, source in [("SQLite", file), ("PostgreSQL", cluster.url())]:
             subprocess.run([options.kvwatch, "install", source, "--table=tasks"], check=True, capture_output=True)
             measure_sync(name, options.kvwatch, source, directory)
-        before = deploy(options, cluster, directory, is_baseline=True)
-        after = deploy(options, cluster, directory, is_baseline=False)
-        print(f"a move takes {after.bytes / before.bytes:.1%} of the bytes, and {after.cpu / before.cpu:.2f} times the CPU time")
+        deploy(options, cluster, directory)
 
 
 if __name__ == "__main__":

@@ -27,7 +27,7 @@ class Maps:
         if not shutil.which("node"):
             raise unittest.SkipTest("needs Node 20 or newer")  # In CI, `make js` fails without it.
         released = directory / "released.mjs"
-        with tarfile.open(HERE.parent / "released" / RELEASE / "data.tar.gz") as archive:
+        with tarfile.open(HERE.parent / "formats/samples" / RELEASE / "data.tar.gz") as archive:
             file = archive.extractfile(f"{RELEASE}/http/kvwatch.js")
             assert file
             released.write_bytes(file.read())

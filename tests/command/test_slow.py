@@ -84,7 +84,7 @@ class SlotTest(Slow):
 class PollingTest(resume.WithoutInstall, Slow):
     def test_moved_maps_wait_for_a_slow_poll(self):
         module = self.directory / "earlier.mjs"
-        with tarfile.open(HERE.parent / "released/118482cb/data.tar.gz") as archive:
+        with tarfile.open(HERE.parent / "formats/samples/118482cb/data.tar.gz") as archive:
             module.write_bytes(archive.extractfile(next(name for name in archive.getnames() if name.endswith("kvwatch.js"))).read())
         self.add_tasks(30)
         prompt, slow = self.instance().url, self.slow_instance()

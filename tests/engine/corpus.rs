@@ -7,7 +7,7 @@ use kvwatch_tests::fuzz;
 /// Runs every input of a target, and returns their number.
 fn replay(target: &str, run: fn(&[u8])) -> usize {
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../fuzz/corpus")
+        .join("fuzz/corpus")
         .join(target);
     let entries =
         std::fs::read_dir(&corpus).unwrap_or_else(|error| panic!("{}: {error}", corpus.display()));

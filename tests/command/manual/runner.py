@@ -38,7 +38,7 @@ def check_is_tested(block: Block, page: str, text: str) -> None:
 def check_build_command(command: str) -> None:
     """Builds take minutes, so this checks only their names. `make release-check` and examples/tests run them."""
     if target := re.match(r"make ([\w-]+)", command):
-        makefiles = [ROOT / "Makefile", *ROOT.glob("make/*.mk")]
+        makefiles = [ROOT / "Makefile", *ROOT.glob("tools/make/*.mk")]
         assert any(f"\n{target[1]}:" in file.read_text() for file in makefiles), f"no such target: {command}"
     elif name := re.search(r"--example ([\w-]+)", command):
         manifests = [*ROOT.glob("examples/**/Cargo.toml"), *ROOT.glob("databases/*/Cargo.toml")]
