@@ -25,9 +25,6 @@ fn main() -> Result<(), Box<dyn Error>> {
                 Err(RecvError::Lagged(missed)) => println!("read the store again: {missed}"),
                 Err(failure) => return Err(failure),
             }
-            // With a backlog, the adapter is always ready, like async-std's channels. Without a yield, a timeout around
-            // this loop would never fire, and other tasks would wait.
-            task::yield_now().await;
         }
         Ok(())
     });

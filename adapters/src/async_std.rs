@@ -25,20 +25,15 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use ::async_std::future;
+use ::async_std::{future, task};
 use futures_core::stream::{FusedStream, Stream};
 
-pub use crate::AsyncPublisher;
-pub use crate::stream::BatchStream;
 use crate::timed::timed;
-use crate::{Batch, Event, Hub, RecvError, RecvTimeoutError, Revision, WaitError, Watcher, stream};
+use crate::{Batch, Event, Hub, RecvError, RecvTimeoutError, Revision, WaitError, Watcher};
 
 timed! {
     /// A stream over a watcher, with timeouts. If you need none, use the [`Watcher`] itself, which is
-    /// also a stream.
-    ///
-    /// Unlike a [`Watcher`], this stream does not yield while events are available. A task that
-    /// receives from a busy stream must yield by itself.
+    /// also a stream. Both yield to other tasks while they are busy.
     ///
     /// ```
     /// use kvwatch::async_std::WatchStream;
@@ -53,5 +48,5 @@ timed! {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// # }).unwrap();
     /// ```
-    identity, future::timeout
+    identity, future::timeout, task::yield_now
 }

@@ -60,8 +60,7 @@
 //!
 //! With the feature `tokio`, a worker that wakes a watcher also spawns an empty task: see [the guarantees](guide::guarantees#empty-tasks-on-tokio).
 //!
-//! Both modules also have `wait_for` with a timeout, a stream of batches, and a publisher whose plain methods are async.
-//! The async-std adapter and the bare [`stream::WatchStream`] never yield to other tasks while they have events. A `Watcher` does.
+//! Both modules also have `wait_for` with a timeout.
 //!
 //! # Built on watchers
 //!
@@ -92,14 +91,13 @@
 //! | --- | --- |
 //! | `flume` | a watch that a pool of workers shares |
 //! | `metrics` | metrics for Prometheus and other exporters |
-//! | `redb` | subscription positions in a redb 4 database. For redb 5, use `kvwatch-redb` |
+//! | `redb` | subscription positions in a redb database |
 //! | `serde` | serialization of changes, events and bookmarks |
 //! | `tower` | read-your-writes for HTTP clients |
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]
 
-mod async_publisher;
 #[cfg(feature = "async-std")]
 pub mod async_std;
 mod backoff;
@@ -144,10 +142,7 @@ pub use work_queue::WorkQueue;
 
 // Rustdoc shows most of these in the module of their job.
 #[doc(hidden)]
-pub use {
-    async_publisher::AsyncPublisher, kvwatch_core::*, lock_file::LockFile, mirror::MirrorDriver,
-    receives::Items,
-};
+pub use {kvwatch_core::*, lock_file::LockFile, receives::Items};
 
 /// Errors, lags and the reasons for which a watcher ends. [Handling errors](guide::errors) has the remedies.
 pub mod errors {

@@ -1,36 +1,20 @@
-//! Streams that never yield while events are available, and [`WatcherExt`].
-//!
-//! Start with the [`Watcher`] itself, which is a stream that periodically yields to other tasks. A
-//! [`WatchStream`] never yields, so its poll is pending only if there is no event.
+//! [`WatcherExt`], and the stream of transactions. For a stream of events, use the [`Watcher`] itself.
 
 use crate::decoded::DecodedWatcher;
 use crate::progress::ProgressWatcher;
 use crate::{Latest, Watcher};
-pub use kvwatch_core::stream::{BatchStream, WatchStream};
+pub use kvwatch_core::stream::BatchStream;
 
 /// Adapters that change how a watcher delivers its events.
 ///
 /// ```
 /// # use kvwatch::{Builder, WatcherExt};
 /// # let (mut publisher, hub) = Builder::new().spawn()?;
-/// let as_stream = hub.watch("a")?.into_stream();
 /// let newest_only = hub.watch("a")?.latest();
 /// let with_progress = hub.watch("a")?.with_progress(100);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub trait WatcherExt {
-    /// Turns this watcher into a stream. [`Watcher::into_stream`] does the same without this trait.
-    ///
-    /// ```
-    /// use kvwatch::Builder;
-    ///
-    /// let (_publisher, hub) = Builder::new().spawn()?;
-    /// let events = hub.watch("app/a")?.into_stream();
-    /// assert_eq!(events.get_ref().start_revision(), 1);
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    fn into_stream(self) -> WatchStream;
-
     /// Turns this watcher into one that delivers only the newest event of each key, for consumers that
     /// cannot keep up. It works in both blocking and async code.
     ///
@@ -76,10 +60,6 @@ pub trait WatcherExt {
 }
 
 impl WatcherExt for Watcher {
-    fn into_stream(self) -> WatchStream {
-        WatchStream::new(self)
-    }
-
     fn latest(self) -> Latest {
         Latest::new(self)
     }

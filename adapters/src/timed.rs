@@ -1,20 +1,20 @@
 //! Watchers with timeouts on the clock of a runtime.
 
 /// Makes a `WatchStream` and `wait_for` for a runtime. Receives pass through `$in_turn`, which may let
-/// other tasks run; `$timeout` limits a future.
+/// other tasks run; `$timeout` limits a future, and `$yield_now` yields once.
 macro_rules! timed {
-    ($(#[$docs:meta])* $in_turn:path, $timeout:path) => {
+    ($(#[$docs:meta])* $in_turn:path, $timeout:path, $yield_now:path) => {
         $(#[$docs])*
         #[derive(Debug)]
         #[must_use = "a stream that is dropped unregisters its watcher"]
         pub struct WatchStream {
-            stream: stream::WatchStream,
+            watcher: Watcher,
         }
 
         impl WatchStream {
             /// Wraps a watcher. Nothing is taken from it before the first poll.
             pub fn new(watcher: Watcher) -> Self {
-                watcher.into_stream().into()
+                Self { watcher }
             }
 
             /// Waits for the next event, like [`Watcher::recv_async`].
@@ -22,7 +22,7 @@ macro_rules! timed {
             /// # Errors
             /// As [`Watcher::recv`].
             pub async fn recv(&mut self) -> Result<Event, RecvError> {
-                $in_turn(self.stream.recv()).await
+                $in_turn(self.watcher.recv_async()).await
             }
 
             /// Waits for the next event, for at most `timeout`. An available event is returned even if
@@ -37,8 +37,7 @@ macro_rules! timed {
                 &mut self,
                 timeout: Duration,
             ) -> Result<Event, RecvTimeoutError> {
-                let received = $timeout(timeout, self.recv()).await;
-                Ok(received.map_err(|_| RecvTimeoutError::Timeout)??)
+                receive_within(timeout, self.recv()).await
             }
 
             /// Waits for events and takes all available ones, like [`Watcher::recv_batch_async`].
@@ -46,7 +45,7 @@ macro_rules! timed {
             /// # Errors
             /// As [`Watcher::recv_batch`].
             pub async fn recv_batch(&mut self) -> Result<Batch<'_>, RecvError> {
-                $in_turn(self.stream.recv_batch()).await
+                $in_turn(self.watcher.recv_batch_async()).await
             }
 
             /// Like [`recv_batch`](Self::recv_batch), but waits at most `timeout`.
@@ -57,34 +56,23 @@ macro_rules! timed {
                 &mut self,
                 timeout: Duration,
             ) -> Result<Batch<'_>, RecvTimeoutError> {
-                let received = $timeout(timeout, self.recv_batch()).await;
-                Ok(received.map_err(|_| RecvTimeoutError::Timeout)??)
-            }
-
-            /// Turns this into a stream of batches.
-            pub fn batches(self) -> BatchStream {
-                self.stream.batches().into()
-            }
-
-            /// Turns this into a stream of transactions, like [`Watcher::transactions`].
-            pub fn transactions(self) -> BatchStream {
-                self.stream.transactions().into()
+                receive_within(timeout, self.recv_batch()).await
             }
 
             /// Borrows the watcher, for example for its progress, its ID or a
             /// [`Closer`](crate::Closer).
             pub fn get_ref(&self) -> &Watcher {
-                self.stream.get_ref()
+                &self.watcher
             }
 
             /// Mutably borrows the watcher. Its receive methods can be mixed freely with the stream.
             pub fn get_mut(&mut self) -> &mut Watcher {
-                self.stream.get_mut()
+                &mut self.watcher
             }
 
             /// Returns the watcher, with all events not yet received.
             pub fn into_inner(self) -> Watcher {
-                self.stream.into_inner()
+                self.watcher
             }
         }
 
@@ -94,13 +82,39 @@ macro_rules! timed {
             }
         }
 
-        impl From<stream::WatchStream> for WatchStream {
-            fn from(stream: stream::WatchStream) -> Self {
-                Self { stream }
+        impl Stream for WatchStream {
+            type Item = Result<Event, RecvError>;
+
+            fn poll_next(
+                mut self: Pin<&mut Self>,
+                cx: &mut Context<'_>,
+            ) -> Poll<Option<Self::Item>> {
+                let next = poll_fn(|cx| Pin::new(&mut self.watcher).poll_next(cx));
+                pin!($in_turn(next)).poll(cx)
             }
         }
 
-        $crate::timed::in_turn!(WatchStream, Event, $in_turn);
+        impl FusedStream for WatchStream {
+            fn is_terminated(&self) -> bool {
+                self.watcher.is_terminated()
+            }
+        }
+
+        async fn receive_within<T>(
+            timeout: Duration,
+            receive: impl Future<Output = Result<T, RecvError>>,
+        ) -> Result<T, RecvTimeoutError> {
+            let mut receive = pin!(receive);
+            if let Ok(received) = $timeout(timeout, receive.as_mut()).await {
+                return Ok(received?);
+            }
+            // A short timeout can expire while a busy watcher only yields. Complete that yield, and poll once more.
+            $yield_now().await;
+            match poll_fn(|cx| Poll::Ready(receive.as_mut().poll(cx))).await {
+                Poll::Ready(received) => Ok(received?),
+                Poll::Pending => Err(RecvTimeoutError::Timeout),
+            }
+        }
 
         /// Like [`Hub::wait_for_async`], but waits at most `timeout`.
         ///
@@ -118,27 +132,4 @@ macro_rules! timed {
     };
 }
 
-/// Makes a wrapper of a stream a stream of the same items, each of which passes through `$in_turn`.
-macro_rules! in_turn {
-    ($type:ty, $item:ty, $in_turn:path) => {
-        impl Stream for $type {
-            type Item = Result<$item, RecvError>;
-
-            fn poll_next(
-                mut self: Pin<&mut Self>,
-                cx: &mut Context<'_>,
-            ) -> Poll<Option<Self::Item>> {
-                let next = poll_fn(|cx| Pin::new(&mut self.stream).poll_next(cx));
-                pin!($in_turn(next)).poll(cx)
-            }
-        }
-
-        impl FusedStream for $type {
-            fn is_terminated(&self) -> bool {
-                self.stream.is_terminated()
-            }
-        }
-    };
-}
-
-pub(crate) use {in_turn, timed};
+pub(crate) use timed;

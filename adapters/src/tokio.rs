@@ -1,4 +1,4 @@
-//! Timeouts on tokio's clock, and wrappers that respect its cooperative budget. Requires the `tokio`
+//! Timeouts on tokio's clock, and a stream that respects its cooperative budget. Requires the `tokio`
 //! feature.
 //!
 //! The feature itself speeds up every program that publishes in a task: the engine then wakes other tasks directly,
@@ -25,11 +25,10 @@
 //! # }
 //! ```
 //!
-//! [`WatchStream`], [`BatchStream`] and [`AsyncPublisher`] also consume tokio's budget
-//! ([`tokio::task::coop`]). Each receive or publish takes one unit, and a task yields when its budget
-//! is exhausted. They have the same cancel safety as the methods that they wrap.
+//! A [`WatchStream`] also consumes tokio's budget ([`tokio::task::coop`]). Each receive takes one unit, and a task
+//! yields when its budget is exhausted. Its methods have the same cancel safety as those of the watcher.
 //!
-//! A task that selects from thousands of busy watchers should use these streams. They share the task's
+//! A task that selects from thousands of busy watchers should use that stream. All such streams share the task's
 //! budget, while each [`Watcher`] counts only its own events.
 //!
 //! Like all tokio timers, timeouts panic outside a runtime with time enabled. A clock paused with
@@ -38,7 +37,6 @@
 //! dispatcher as a task with [`Dispatcher::run_async`](crate::Dispatcher::run_async).
 
 mod budget;
-mod publisher;
 mod replay;
 mod turn;
 
@@ -47,13 +45,12 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use ::tokio::time;
+use ::tokio::{task, time};
 use futures_core::stream::{FusedStream, Stream};
 
 use self::budget::in_budget;
-use crate::timed::{in_turn, timed};
-use crate::{Batch, Event, Hub, RecvError, RecvTimeoutError, Revision, WaitError, Watcher, stream};
-pub use publisher::AsyncPublisher;
+use crate::timed::timed;
+use crate::{Batch, Event, Hub, RecvError, RecvTimeoutError, Revision, WaitError, Watcher};
 #[doc(hidden)]
 pub use {replay::Paced, turn::Turn};
 
@@ -77,33 +74,5 @@ timed! {
     /// # Ok(())
     /// # }
     /// ```
-    in_budget, time::timeout
+    in_budget, time::timeout, task::yield_now
 }
-
-/// A stream of batches or transactions, each of which takes one unit of tokio's budget. In new code,
-/// prefer [`Watcher::transactions`] and [`Watcher::recv_batch_async`].
-#[derive(Debug)]
-#[must_use = "a stream that is dropped unregisters its watcher"]
-pub struct BatchStream {
-    stream: stream::BatchStream,
-}
-
-impl BatchStream {
-    /// Borrows the watcher, for example for its progress, its ID or a [`Closer`](crate::Closer).
-    pub fn get_ref(&self) -> &Watcher {
-        self.stream.get_ref()
-    }
-
-    /// Returns the watcher, with all events not yet received.
-    pub fn into_inner(self) -> Watcher {
-        self.stream.into_inner()
-    }
-}
-
-impl From<stream::BatchStream> for BatchStream {
-    fn from(stream: stream::BatchStream) -> Self {
-        Self { stream }
-    }
-}
-
-in_turn!(BatchStream, Vec<Event>, in_budget);

@@ -13,7 +13,6 @@ mod permit;
 mod gaps;
 
 mod by;
-mod other;
 mod poll;
 
 use std::fmt;

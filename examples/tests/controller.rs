@@ -70,7 +70,7 @@ fn world_is_as_the_store_says_after_a_hundred_lags_and_failures() {
     }
     change(Change::put("deploy/mail", "9"));
     change(Change::delete("deploy/search"));
-    publisher.shutdown(Duration::from_secs(60)).unwrap();
+    publisher.close(Duration::from_secs(60)).unwrap();
     controller.join().unwrap();
     driving.join().unwrap();
     let workers = workers.lock().unwrap();

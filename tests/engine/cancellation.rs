@@ -43,7 +43,7 @@ pub(super) async fn clean_stream_stays_ended_once_it_has_ended<Rt: AsyncRuntime>
         assert_eq!(stream.next().await, None);
         assert_eq!(stream.next().await, None);
 
-        let mut batches = Rt::batches(ending_stream::<Rt>(reason).await);
+        let mut batches = ending_stream::<Rt>(reason).await.into_watcher().transactions();
         assert_eq!(batches.next().await.unwrap().unwrap().len(), 1);
         assert!(!batches.is_terminated());
         assert_eq!(batches.next().await, Some(Err(closed)));
@@ -53,7 +53,7 @@ pub(super) async fn clean_stream_stays_ended_once_it_has_ended<Rt: AsyncRuntime>
     }
     let (publisher, hub) = running::<Rt>(Builder::new());
     let mut stream = watch::<Rt>(&hub, WatchOptions::new());
-    let mut batches = Rt::batches(watch::<Rt>(&hub, WatchOptions::new()));
+    let mut batches = watch::<Rt>(&hub, WatchOptions::new()).into_watcher().transactions();
     publisher.shutdown().await.expect("it ran");
     assert_eq!((stream.next().await, stream.next().await), (None, None));
     assert_eq!((batches.next().await, batches.next().await), (None, None));
@@ -185,8 +185,8 @@ pub(super) async fn reliable_nothing_is_published_when_a_publish_is_cancelled<Rt
     let cancelled = [
         cancel(publisher.reserve()),
         cancel(publisher.publish(put("k"))),
-        cancel(publisher.publish_batch(batch())),
-        cancel(publisher.publish_many(vec![(9, batch())])),
+        cancel(publisher.publish_transaction(batch())),
+        cancel(publisher.publish_transactions(vec![(9, batch())])),
     ];
     assert_eq!(publisher.revision(), 1);
     let waiting = cancel(publisher.reserve());
@@ -199,7 +199,7 @@ pub(super) async fn reliable_nothing_is_published_when_a_publish_is_cancelled<Rt
     let permit = publisher.reserve().await.expect("it runs");
     assert_eq!(permit.publish(put("k")), Ok(2));
     // The store goes on without revision 9.
-    let later = publisher.publish_many(vec![(12, batch())]);
+    let later = publisher.publish_transactions(vec![(12, batch())]);
     assert_eq!(later.await, Ok(12));
     publisher.shutdown().await.expect("it ran");
     let got: Vec<_> = { watcher }
@@ -302,10 +302,10 @@ pub(super) async fn clean_waiting_publish_is_refused_when_the_engine_ends<Rt: As
     let refused = publisher.publish(change.clone()).await.unwrap_err();
     assert_eq!(refused.kind(), PublishErrorKind::Closed(EndReason::Failed));
     assert_eq!(refused.into_input(), change);
-    let batch = publisher.publish_batch(vec![change.clone()]).await;
+    let batch = publisher.publish_transaction(vec![change.clone()]).await;
     assert_eq!(batch.unwrap_err().into_input(), vec![change.clone()]);
     let entries = vec![(7, vec![change])];
-    let many = publisher.publish_many(entries.clone()).await;
+    let many = publisher.publish_transactions(entries.clone()).await;
     assert_eq!(many.unwrap_err().into_input(), entries);
 }
 

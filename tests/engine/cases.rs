@@ -159,7 +159,7 @@ fn reliable_wake_up_arrives_when_an_event_comes_just_before_the_wait() {
             received.load(Ordering::SeqCst) == round || receiver.is_finished()
         });
     }
-    publisher.shutdown(HANG).unwrap();
+    publisher.close(HANG).unwrap();
     join_in_time(receiver);
 }
 
@@ -183,7 +183,7 @@ fn clean_end_is_delivered_when_the_queue_is_full() {
     );
     publisher.publish(put("k")).unwrap();
     assert_eq!(cancelled.end_reason(), Some(EndReason::Overflow));
-    publisher.shutdown(HANG).unwrap();
+    publisher.close(HANG).unwrap();
     let received = |watcher: &mut Watcher| {
         let events = revisions(std::iter::from_fn(|| watcher.try_recv().ok()));
         (events, watcher.try_recv().unwrap_err())
@@ -408,7 +408,7 @@ fn clean_watcher_is_counted_out_once_however_it_ends() {
         assert_eq!((stats.watchers, stats.keys_watched), Default::default());
     }
     let survivor = hub.watch_with("k", cancelling).unwrap();
-    publisher.shutdown(HANG).unwrap();
+    publisher.close(HANG).unwrap();
     assert_eq!(hub.stats().watchers.total, 0);
     drop(survivor);
     assert_eq!(hub.stats().watchers.total, 0);
@@ -424,7 +424,7 @@ fn reliable_lag_is_an_item_when_a_watcher_is_iterated() {
     for _ in 0..10 {
         publisher.publish(put("k")).unwrap();
     }
-    publisher.shutdown(HANG).unwrap();
+    publisher.close(HANG).unwrap();
     let mut items = watcher.iter();
     let mut next = || items.next().map(|item| item.map(|event| event.revision()));
     assert_eq!(next(), Some(Ok(1)));
@@ -562,7 +562,7 @@ fn isolated_wakers_are_called_and_dropped_without_a_lock_held() {
             count(6);
             let mut ended = hub.watch("k").unwrap();
             poll(&mut ended, &locking(None));
-            publisher.shutdown(HANG).unwrap();
+            publisher.close(HANG).unwrap();
             count(8);
         });
     }
@@ -617,7 +617,7 @@ fn isolated_values_are_dropped_without_a_lock_held() {
             publisher.compact(500).unwrap();
             drop(watchers.pop());
             watchers[0].close();
-            publisher.shutdown(HANG).unwrap();
+            publisher.close(HANG).unwrap();
             drop((watchers, hub));
             // The values in the history stay: each holds a hub, and the hub the history. So does
             // the rest of the oldest segment, which is at most a quarter of the history. The last
@@ -742,7 +742,7 @@ fn isolated_receivers_and_dispatcher_go_on_when_a_value_panics_in_its_drop() {
             drop(batch);
         }
         third.close();
-        publisher.shutdown(HANG).unwrap();
+        publisher.close(HANG).unwrap();
         drop((watchers, hub));
     }
 }
@@ -757,7 +757,7 @@ fn clean_end_is_a_close_when_the_close_drops_events_of_an_engine_that_has_ended(
         for _ in 0..3 {
             publisher.publish(put("k")).unwrap();
         }
-        publisher.shutdown(HANG).unwrap();
+        publisher.close(HANG).unwrap();
         assert_eq!(watcher.end_reason(), Some(EndReason::ShutDown));
         for revision in 1..=received {
             assert_eq!(watcher.recv().unwrap().revision(), revision);

@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use kvwatch::{AsyncPublisher, Builder, EndReason, RecvError, Selector, Watcher, WatcherExt};
+use kvwatch::{Builder, EndReason, RecvError, Selector, Watcher, WatcherExt};
 use kvwatch_tests::runtimes::Runtime;
 use kvwatch_tests::{CountingWaker, HANG, eventually, in_every_runtime, put, ready_revisions};
 
@@ -16,13 +16,12 @@ async fn reliable_every_event_arrives_when_the_dispatcher_is_a_task<Rt: Runtime>
         let builder = Builder::new().inline_dispatch(inline).ingress_capacity(64);
         let (publisher, hub, dispatcher) = builder.build().unwrap();
         let dispatching = Rt::spawn(dispatcher.run_async());
-        let mut watcher = hub.watch(Selector::all()).unwrap().into_stream();
-        let mut publisher = AsyncPublisher::new(publisher);
+        let mut watcher = hub.watch(Selector::all()).unwrap();
         let publishing = Rt::spawn(async move {
             for _ in 0..EVENTS {
-                publisher.publish(put("k")).await.unwrap();
+                publisher.publish_async(put("k")).await.unwrap();
             }
-            publisher.shutdown().await
+            publisher.close_async().await
         });
         let mut next = 1;
         while let Some(event) = futures::StreamExt::next(&mut watcher).await {
@@ -143,7 +142,7 @@ async fn clean_flush_and_shutdown_return_on_the_thread_that_polls_the_task() {
     publisher.flush(Duration::ZERO).unwrap();
     assert_eq!(watcher.len(), 100);
     publisher.publish(put("k")).unwrap();
-    publisher.shutdown(Duration::ZERO).unwrap();
+    publisher.close(Duration::ZERO).unwrap();
     assert!(ready_revisions(&mut watcher).into_iter().eq(1..=101));
     assert_eq!(end(&mut watcher), Some(EndReason::ShutDown));
     assert!(futures::poll!(task.as_mut()).is_ready());

@@ -66,7 +66,7 @@ fn reliable_each_event_goes_to_one_thread_when_a_pool_shares_a_watch() {
                 })
                 .collect();
             publish(&mut publisher, 5000);
-            publisher.shutdown(HANG).unwrap();
+            publisher.close(HANG).unwrap();
             let ended = join_in_time(forwarding).unwrap();
             assert_eq!(ended, EndReason::ShutDown);
             assert_shared(workers.into_iter().map(join_in_time).collect(), 5000);
@@ -94,7 +94,7 @@ async fn reliable_each_event_goes_to_one_task_when_a_pool_shares_a_watch<Rt: Asy
         drop(receiver);
         on_a_thread(move || {
             publish(&mut publisher, 5000);
-            publisher.shutdown(HANG).unwrap();
+            publisher.close(HANG).unwrap();
         })
         .await;
         assert_eq!(forwarding.await.unwrap(), EndReason::ShutDown);
@@ -153,7 +153,7 @@ async fn reliable_watcher_catches_up_when_the_channel_is_full<Rt: AsyncRuntime>(
     // Nothing is received until everything is published. The publisher does not wait for it.
     on_a_thread(move || {
         publish(&mut publisher, 3000);
-        publisher.shutdown(HANG).unwrap();
+        publisher.close(HANG).unwrap();
     })
     .await;
     assert!(hub.stats().fell_behind > 0);

@@ -10,9 +10,10 @@ use std::task::{Context, Poll, Waker};
 use std::thread;
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::executor::block_on;
 use kvwatch::{
-    AsyncPublisher, Bookmark, Builder, Change, EndReason, Hub, Lossy, PublishErrorKind, RecvError,
+    Bookmark, Builder, Change, EndReason, Hub, Lossy, PublishErrorKind, RecvError,
     Replay, ReplayError, ReplayRequest, Replayed, Revision, Selector, TryRecvError, WaitError,
     WatchError, WatchOptions, Watcher,
 };
@@ -139,15 +140,11 @@ fn reliable_resync_does_not_heal_where_more_was_lost() {
     let mut watcher = hub.watch("k").unwrap();
     publisher.publish(put("k")).unwrap();
     publisher.publish_lossy(put("k")).unwrap();
-    let full = publisher.try_resync(9, [put("k")]).unwrap_err();
-    assert!(matches!(full.kind(), PublishErrorKind::Full { .. }));
-    assert_eq!(
-        (full.into_input(), publisher.revision()),
-        (vec![put("k")], 2)
-    );
+    assert!(publisher.resync_async(9, [put("k")]).now_or_never().is_none());
+    assert_eq!(publisher.revision(), 2);
     let dispatching = thread::spawn(|| dispatcher.run());
     publisher.resync(9, [put("k")]).unwrap();
-    publisher.shutdown(HANG).unwrap();
+    publisher.close(HANG).unwrap();
     join_in_time(dispatching);
     assert_eq!(watcher.recv().unwrap().revision(), 1);
     // The dispatcher may have taken the first gap by itself.
@@ -228,9 +225,8 @@ fn reliable_a_jump_does_not_heal_what_a_cancelled_publish_left_out() {
     for revision in [2, 3, 9] {
         let (publisher, hub, _dispatcher) = inline_engine(Builder::new());
         let mut watcher = hub.watch(Selector::all()).unwrap();
-        let mut publisher = AsyncPublisher::new(publisher);
-        drop(publisher.publish_many([(1, [put("a")])]));
-        publisher.get_mut().resync(revision, [put("b")]).unwrap();
+        drop(publisher.publish_transactions_async([(1, [put("a")])]));
+        publisher.resync(revision, [put("b")]).unwrap();
         assert_eq!(lag(&mut watcher), lost(1, 1, false));
         if revision > 2 {
             assert_eq!(lag(&mut watcher), lost(2, revision - 1, true));
@@ -243,9 +239,7 @@ fn reliable_a_jump_does_not_heal_what_a_cancelled_publish_left_out() {
 fn ordered_a_jump_does_not_go_back_to_a_cancelled_publish_whose_revision_was_used() {
     let (publisher, hub, _dispatcher) = inline_engine(Builder::new());
     let mut watcher = hub.watch(Selector::all()).unwrap();
-    let mut publisher = AsyncPublisher::new(publisher);
-    drop(publisher.publish_many([(1, [put("a")])]));
-    let publisher = publisher.get_mut();
+    drop(publisher.publish_transactions_async([(1, [put("a")])]));
     for _ in 0..3 {
         publisher.publish(put("a")).unwrap();
     }
@@ -256,23 +250,23 @@ fn ordered_a_jump_does_not_go_back_to_a_cancelled_publish_whose_revision_was_use
 }
 
 #[test]
-fn reliable_refused_revisions_are_told_when_later_ones_are_dropped() {
+fn reliable_cancelled_revisions_are_told_when_later_ones_are_dropped() {
     let builder = Builder::new().ingress_capacity(1).inline_dispatch(false);
     let (mut publisher, hub, dispatcher) = builder.build().unwrap();
     let mut watcher = hub.watch("k").unwrap();
     publisher.publish(put("k")).unwrap();
     let entry = |revision| [(revision, vec![put("k")])];
     for _ in 0..2 {
-        let full = publisher.try_publish_many(entry(2)).unwrap_err();
-        assert!(matches!(full.kind(), PublishErrorKind::Full { .. }));
+        let waiting = publisher.publish_transactions_async(entry(2));
+        assert!(waiting.now_or_never().is_none());
     }
     let outcome = publisher.publish_transactions_lossy([(3, [])]).unwrap();
     assert_eq!(outcome, Lossy::Dropped(3));
     // So is a jump that the store gives up.
-    publisher.try_resync(5, [put("k")]).unwrap_err();
+    assert!(publisher.resync_async(5, [put("k")]).now_or_never().is_none());
     let dispatching = thread::spawn(|| dispatcher.run());
     publisher.publish_transactions(entry(7)).unwrap();
-    publisher.shutdown(HANG).unwrap();
+    publisher.close(HANG).unwrap();
     join_in_time(dispatching);
     assert_eq!(watcher.recv().unwrap().revision(), 1);
     // The dispatcher may have taken the first gap by itself.
@@ -290,12 +284,11 @@ fn reliable_refused_revisions_are_told_when_later_ones_are_dropped() {
 fn reliable_revisions_are_told_when_their_publish_is_dropped_before_it_begins() {
     let (publisher, hub, _dispatcher) = inline_engine(Builder::new());
     let mut watcher = hub.watch("k").unwrap();
-    let mut publisher = AsyncPublisher::new(publisher);
     let entry = |revision| [(revision, [put("k")])];
-    drop(publisher.publish_many(entry(1)));
-    assert_eq!(block_on(publisher.publish_many(entry(2))), Ok(2));
-    drop(publisher.resync(5, [put("k")]));
-    assert_eq!(block_on(publisher.publish_many(entry(6))), Ok(6));
+    drop(publisher.publish_transactions_async(entry(1)));
+    assert_eq!(block_on(publisher.publish_transactions_async(entry(2))), Ok(2));
+    drop(publisher.resync_async(5, [put("k")]));
+    assert_eq!(block_on(publisher.publish_transactions_async(entry(6))), Ok(6));
     for (lagged, next) in [(lost(1, 1, false), 2), (lost(3, 5, false), 6)] {
         assert_eq!(lag(&mut watcher), lagged);
         assert_eq!(watcher.try_recv().unwrap().revision(), next);
@@ -306,13 +299,12 @@ fn reliable_revisions_are_told_when_their_publish_is_dropped_before_it_begins() 
 fn reliable_revisions_are_told_when_their_publish_is_dropped_by_a_panic() {
     let (publisher, hub, _dispatcher) = inline_engine(Builder::new());
     let mut watcher = hub.watch("k").unwrap();
-    let mut publisher = AsyncPublisher::new(publisher);
     let panicked = catch_unwind(AssertUnwindSafe(|| {
-        let _pending = publisher.publish_many([(1, [put("k")])]);
+        let _pending = publisher.publish_transactions_async([(1, [put("k")])]);
         panic!("expected");
     }));
     assert!(panicked.is_err());
-    assert_eq!(block_on(publisher.publish_many([(2, [put("k")])])), Ok(2));
+    assert_eq!(block_on(publisher.publish_transactions_async([(2, [put("k")])])), Ok(2));
     assert_eq!(lag(&mut watcher), lost(1, 1, false));
 }
 

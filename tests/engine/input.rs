@@ -225,18 +225,9 @@ fn reliable_input_comes_back_when_the_ingress_is_full() {
         (refused.kind(), refused.into_input()),
         (full, change.clone())
     );
+    assert_eq!(publisher.try_reserve().unwrap_err().kind(), full);
     let changes = vec![change.clone(), put("b")];
-    let refused = publisher.try_publish_batch(changes.clone()).unwrap_err();
-    assert_eq!(
-        (refused.kind(), refused.into_input()),
-        (full, changes.clone())
-    );
     let entries = vec![(7, changes), (9, vec![]), (12, vec![change])];
-    let refused = publisher.try_publish_many(entries.clone()).unwrap_err();
-    assert_eq!(
-        (refused.kind(), refused.into_input()),
-        (full, entries.clone())
-    );
     assert_eq!(publisher.revision(), 2, "no revision was used up");
     assert_eq!(hub.stats().ingress_depth, 2);
     // A waiting publish goes on once there is room.
@@ -334,7 +325,7 @@ fn clean_input_comes_back_when_the_engine_has_ended() {
         })
     );
     assert_eq!(
-        publisher.shutdown(HANG),
+        publisher.close(HANG),
         Err(WaitError::Closed {
             wanted: u64::MAX,
             reason: EndReason::Failed,

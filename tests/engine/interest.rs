@@ -141,7 +141,7 @@ fn reliable_late_watch_receives_what_waited_unwanted_beside_a_wanted_event() {
         let all: Vec<Revision> = (1..=order.len() as u64).collect();
         assert_eq!(ready_revisions(&mut late), all, "{order}");
         assert_eq!(ready_revisions(&mut early), wanted(order), "{order}");
-        publisher.shutdown(HANG).unwrap();
+        publisher.close(HANG).unwrap();
         thread.join().unwrap();
     }
 }

@@ -45,7 +45,7 @@ async fn reliable_newest_event_of_each_key_is_received<Rt: MirrorRuntime>() {
     let prev = PrevValue::Value("v".into());
     let deletion = Change::delete("b").with_prev_value(prev.clone());
     let transaction = vec![put("d"), deletion, put("d")];
-    publisher.publish_batch(transaction).await.expect("it runs");
+    publisher.publish_transaction(transaction).await.expect("it runs");
 
     assert_eq!(
         summary(&Rt::latest(&mut latest).await.unwrap()),
@@ -143,8 +143,8 @@ async fn bookmarkable_nothing_is_missed_when_a_watch_resumes_at_the_progress<Rt:
     for key in ["a", "b", "a"] {
         publisher.publish(put(key)).await.expect("it runs");
     }
-    publisher.publish_batch(transaction).await.expect("it runs");
-    publisher.publish_batch(vec![]).await.expect("it runs");
+    publisher.publish_transaction(transaction).await.expect("it runs");
+    publisher.publish_transaction(vec![]).await.expect("it runs");
     let mut got = Vec::new();
     for known in [2, 3, 3, 5] {
         got.push(Rt::latest(&mut first).await.unwrap());
@@ -265,7 +265,7 @@ mod cancelled {
         publisher.publish(put("b")).await.expect("it runs");
         for _ in 0..10 {
             let many = (0..1000).map(|_| put("a")).collect();
-            publisher.publish_batch(many).await.expect("it runs");
+            publisher.publish_transaction(many).await.expect("it runs");
         }
         let mut polls = 0;
         while poll_once(latest.recv_async(), &waker).is_pending() {

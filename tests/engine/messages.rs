@@ -127,7 +127,7 @@ fn refusals_say_which_input_is_valid() {
 #[test]
 fn closed_errors_name_the_reason() {
     let (publisher, hub) = Builder::new().spawn().unwrap();
-    publisher.shutdown(HANG).unwrap();
+    publisher.close(HANG).unwrap();
     let refused = hub.watch("k").unwrap_err().to_string();
     assert!(refused.ends_with("the engine has ended: the publisher was shut down"));
 
@@ -217,13 +217,12 @@ fn every_publish_times_out_when_the_ingress_stays_full() {
     let (mut publisher, _hub, _dispatcher) =
         inline_engine(Builder::new().ingress_capacity(1).inline_dispatch(false));
     let short = Duration::from_millis(1);
-    let batch = publisher.publish_batch_timeout([put("a")], short);
-    assert_eq!(batch.unwrap(), 1);
-    let refused = publisher.publish_many_timeout([(5, [put("a")])], short);
-    let refused = refused.unwrap_err().into_input();
-    assert_eq!(refused, [(5, vec![put("a")])]);
-    let refused = publisher.publish_batch_timeout([put("a")], short);
-    assert_eq!(refused.unwrap_err().into_input(), [put("a")]);
+    let permit = publisher.reserve_timeout(short).unwrap();
+    assert_eq!(permit.publish_transaction([put("a")]).unwrap(), 1);
+    let refused = publisher.reserve_timeout(short).unwrap_err();
+    assert!(matches!(refused.kind(), kvwatch::PublishErrorKind::Full { .. }));
+    let refused = publisher.publish_timeout(put("a"), short);
+    assert_eq!(refused.unwrap_err().into_input(), put("a"));
     let dropped = publisher.publish_lossy(put("a")).unwrap();
     assert_eq!(dropped.revision(), 2);
     assert_eq!(Lossy::Queued(8).revision(), 8);
@@ -251,7 +250,7 @@ fn every_receive_times_out_when_no_event_comes() {
     publisher.publish_timeout(put("k"), Duration::MAX).unwrap();
     let batch = watcher.recv_batch_timeout(Duration::MAX);
     assert_eq!(batch.map(|batch| batch.last_revision()), Ok(2));
-    publisher.shutdown(HANG).unwrap();
+    publisher.close(HANG).unwrap();
     assert_eq!(
         watcher.recv_deadline(soon()),
         Err(RecvTimeoutError::Closed(EndReason::ShutDown))

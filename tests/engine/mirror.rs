@@ -5,7 +5,8 @@ use std::convert::Infallible;
 use kvwatch::mirror::{
     MirrorEnd, MirrorError, MirrorOptions, MirrorWaitError, Snapshot, SnapshotReader, Step,
 };
-use kvwatch::{Builder, Change, EndReason, Mirror, MirrorDriver, Selector, WatchError};
+use kvwatch::mirror::MirrorDriver;
+use kvwatch::{Builder, Change, EndReason, Mirror, Selector, WatchError};
 use kvwatch_tests::mirrors::{MirrorFixture, MirrorRuntime};
 use kvwatch_tests::runtimes::Publish;
 use kvwatch_tests::shared::running;
@@ -83,7 +84,7 @@ async fn reliable_mirror_goes_on_when_the_snapshot_is_ahead_of_the_watch<Rt: Mir
         Rt::step(&mut driver).await.unwrap(),
         Step::Loaded { revision: 1 }
     );
-    fixture.publisher.publish_batch(changes).await.unwrap();
+    fixture.publisher.publish_transaction(changes).await.unwrap();
     assert_eq!(driver.try_step().unwrap(), Step::Idle);
     fixture.write([a("2")]).await;
     let applied = Step::Applied {
@@ -320,7 +321,7 @@ async fn bookmarkable_revision_advances_when_no_change_matches<Rt: MirrorRuntime
     let driving = Rt::spawn(async move { Rt::run(&mut driver).await });
     assert_eq!(Rt::wait_for(&mirror, 0).await.unwrap().revision(), 0);
     for _ in 0..100 {
-        publisher.publish_batch(vec![]).await.unwrap();
+        publisher.publish_transaction(vec![]).await.unwrap();
         let revision = publisher.publish(Change::put("b", "")).await.unwrap();
         let view = Rt::wait_for(&mirror, revision).await.unwrap();
         assert_eq!((view.revision(), view.len()), (revision, 0));

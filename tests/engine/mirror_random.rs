@@ -8,7 +8,8 @@ use std::thread::{self, JoinHandle};
 use futures::channel::oneshot;
 use futures::future::{Either, select};
 use kvwatch::mirror::{MirrorError, Snapshot, SnapshotReader, SnapshotRequest, Step};
-use kvwatch::{Builder, Change, EndReason, Hub, Mirror, MirrorDriver, Revision, Selector};
+use kvwatch::mirror::MirrorDriver;
+use kvwatch::{Builder, Change, EndReason, Hub, Mirror, Revision, Selector};
 use kvwatch_tests::committed::Committed;
 use kvwatch_tests::mirrors::MirrorRuntime;
 use kvwatch_tests::runtimes::{Publish, yield_now};
@@ -221,7 +222,7 @@ struct Writer<Rt: MirrorRuntime> {
 impl<Rt: MirrorRuntime> Writer<Rt> {
     async fn write(&mut self, transaction: Vec<Change>) -> Revision {
         let revision = self.store.commit(&transaction);
-        let published = self.publisher.publish_batch(transaction).await;
+        let published = self.publisher.publish_transaction(transaction).await;
         assert_eq!(published, Ok(revision));
         revision
     }
@@ -380,7 +381,7 @@ async fn atomic_no_reader_sees_a_mixed_state_when_transactions_are_applied<Rt: M
         .map(|(n, &amount)| account(n, amount))
         .collect();
     assert_eq!(store.commit(&opening), 1);
-    publisher.publish_batch(opening).await.expect("it runs");
+    publisher.publish_transaction(opening).await.expect("it runs");
 
     let read = {
         let store = store.clone();

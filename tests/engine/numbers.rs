@@ -12,7 +12,7 @@ use kvwatch_tests::{HANG, in_time, put, ready_revisions};
 
 /// The revisions received until the publisher has shut down, lags as their last ones.
 fn received(publisher: Publisher, watcher: &mut Watcher) -> Vec<Revision> {
-    publisher.shutdown(HANG).unwrap();
+    publisher.close(HANG).unwrap();
     let revision = |item: Result<kvwatch::Event, RecvError>| match item {
         Ok(event) => event.revision(),
         Err(RecvError::Lagged(lagged)) => lagged.last,
@@ -225,7 +225,7 @@ fn durations_are_valid_at_their_limits() {
             let hub = hub.clone();
             std::thread::spawn(move || hub.wait_for(Revision::MAX, Duration::MAX))
         };
-        publisher.shutdown(Duration::MAX).unwrap();
+        publisher.close(Duration::MAX).unwrap();
         assert!(matches!(
             waiting.join().unwrap(),
             Err(WaitError::Closed { .. })
@@ -250,7 +250,7 @@ fn mirror_options_are_refused_or_work_at_their_limits() {
                     for _ in 0..3 {
                         publisher.publish(put("k")).unwrap();
                     }
-                    publisher.shutdown(HANG).unwrap();
+                    publisher.close(HANG).unwrap();
                     driver.run().unwrap();
                     mirror.wait_for(3, Duration::MAX).unwrap();
                     assert!(mirror.wait_for(u64::MAX, Duration::ZERO).is_err());
@@ -266,7 +266,7 @@ fn mirror_snapshot_is_accepted_at_the_largest_revision() {
     let read = |_| Ok::<_, std::convert::Infallible>(Snapshot::at(MAX_REVISION));
     let (publisher, hub) = Builder::new().spawn().unwrap();
     let (mirror, mut driver) = Mirror::watch(&hub, Selector::all(), read).unwrap();
-    publisher.shutdown(HANG).unwrap();
+    publisher.close(HANG).unwrap();
     driver.run().unwrap();
     assert_eq!(mirror.view().unwrap().revision(), MAX_REVISION);
 }
@@ -282,9 +282,8 @@ async fn durations_of_tasks_are_valid_at_their_limits() {
         stream.recv_timeout(Duration::MAX).await.unwrap().revision(),
         1
     );
-    let mut publisher = kvwatch::tokio::AsyncPublisher::new(publisher);
-    publisher.publish(put("k")).await.unwrap();
+    publisher.publish_async(put("k")).await.unwrap();
     hub.wait_for(2, HANG).unwrap();
     assert_eq!(ready_revisions(stream.get_mut()), [2]);
-    publisher.shutdown().await.unwrap();
+    publisher.close_async().await.unwrap();
 }

@@ -100,7 +100,7 @@ fn run(history: usize) -> (Log, Vec<Trace>) {
         })
         .collect();
     publish_mixed(&mut publisher, &mut log, 2, 19_000);
-    publisher.shutdown(HANG).unwrap();
+    publisher.close(HANG).unwrap();
     let traces = threads.into_iter().map(join_in_time).collect();
     (log, traces)
 }
@@ -288,7 +288,7 @@ fn resumable_watch_receives_events_that_are_not_dispatched_yet() {
     let thread = std::thread::spawn(move || dispatcher.run());
     publisher.flush(HANG).unwrap();
     assert_eq!(ready_revisions(&mut late), [2, 3]);
-    publisher.shutdown(HANG).unwrap();
+    publisher.close(HANG).unwrap();
     join_in_time(thread);
 }
 
@@ -512,7 +512,7 @@ fn clean_every_watcher_is_drained_and_told_the_reason_at_shutdown() {
     for _ in 0..50 {
         publisher.publish(put("k")).unwrap();
     }
-    publisher.shutdown(HANG).unwrap();
+    publisher.close(HANG).unwrap();
     let expected: Vec<u64> = (1..=50).collect();
     for watcher in [&mut live, &mut behind] {
         let events = revisions(watcher.iter().map(Result::unwrap));
@@ -575,7 +575,7 @@ fn no_hidden_resources_one_thread_runs_and_ends_with_the_publisher() {
         watcher.recv().unwrap();
     }
     assert!(has_threads_named(name, 1));
-    publisher.shutdown(HANG).unwrap();
+    publisher.close(HANG).unwrap();
     eventually("the dispatcher's thread ends", || {
         has_threads_named(name, 0)
     });

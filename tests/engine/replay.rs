@@ -133,7 +133,7 @@ fn resumable_replay_starts_before_the_engine_did() {
         log.transactions.push(entry.clone());
         publisher.publish_transactions([entry]).unwrap();
     }
-    publisher.shutdown(HANG).unwrap();
+    publisher.close(HANG).unwrap();
     for (mut trace, mut watcher) in watchers {
         trace.drain(&mut watcher);
         assert_kept(&log, &trace, Complete::UpTo(500));

@@ -417,7 +417,7 @@ fn clean_shutdown_waits_briefly_for_an_unavailable_log() {
     let (publisher, hub, log) = start(narrow(), 1_000);
     log.is_unavailable.store(true, SeqCst);
     let [mut early, mut late] = ["001", "002"].map(|key| resume(&hub, key));
-    publisher.shutdown(HANG).unwrap();
+    publisher.close(HANG).unwrap();
     assert_eq!(early.try_recv(), Err(TryRecvError::Empty));
     assert_eq!(late.recv(), Err(RecvError::Lagged(replay_failed(1, 1_000))));
     log.is_unavailable.store(false, SeqCst);

@@ -48,8 +48,8 @@ async fn publish_mixed<P: Publish>(mut publisher: P, transactions: u64) -> Log {
         log.transactions.extend(entries.iter().cloned());
         let published = match &entries[..] {
             [(_, one)] if one.len() == 1 => publisher.publish(one[0].clone()).await.ok(),
-            [(_, batch)] => publisher.publish_batch(batch.clone()).await.ok(),
-            _ => publisher.publish_many(entries).await.ok(),
+            [(_, batch)] => publisher.publish_transaction(batch.clone()).await.ok(),
+            _ => publisher.publish_transactions(entries).await.ok(),
         };
         assert_eq!(published, Some(log.last()));
     }
@@ -337,19 +337,17 @@ fn reliable_each_stream_receives_everything_when_tokio_and_async_std_share_a_hub
             assert_eq!(for_async_std.next().await, None);
         });
         // One half is published in each runtime.
-        let publisher = AsyncStd::block_on(Box::pin(async {
-            let mut publisher = kvwatch::async_std::AsyncPublisher::new(publisher);
+        let mut publisher = AsyncStd::block_on(Box::pin(async move {
             for revision in 1..=2000 {
-                assert_eq!(publisher.publish(put("k")).await, Ok(revision));
+                assert_eq!(publisher.publish_async(put("k")).await, Ok(revision));
             }
-            publisher.into_inner()
+            publisher
         }));
-        TokioCurrent::block_on(Box::pin(async {
-            let mut publisher = kvwatch::tokio::AsyncPublisher::new(publisher);
+        TokioCurrent::block_on(Box::pin(async move {
             for revision in 2001..=4000 {
-                assert_eq!(publisher.publish(put("k")).await, Ok(revision));
+                assert_eq!(publisher.publish_async(put("k")).await, Ok(revision));
             }
-            publisher.shutdown().await.unwrap();
+            publisher.close_async().await.unwrap();
         }));
         AsyncStd::block_on(Box::pin(in_async_std));
         join_in_time(in_tokio);

@@ -6,8 +6,9 @@ use kvwatch::mirror::{
     Snapshot, SnapshotReader, SnapshotRequest, StateEvent, StateWatcher, Step, View,
     WatchStateError,
 };
+use kvwatch::mirror::MirrorDriver;
 use kvwatch::{
-    Builder, Change, EndReason, Event, Hub, Mirror, MirrorDriver, RecvError, Revision, Selector,
+    Builder, Change, EndReason, Event, Hub, Mirror, RecvError, Revision, Selector,
     TryRecvError, WatchError,
 };
 use kvwatch_tests::committed::Committed;

@@ -17,7 +17,7 @@ use kvwatch::{
     PublishErrorKind, Publisher, RecvError, ReserveError, Revision, WaitError, WatchOptions,
     Watcher,
 };
-use kvwatch_tests::runtimes::{self, AsyncRuntime, Publish, Receive, Reserve, Runtime};
+use kvwatch_tests::runtimes::{self, AsyncRuntime, Direct, InTask, Runtime};
 use kvwatch_tests::shared::count_polls;
 use kvwatch_tests::{HANG, in_time, inline_engine, put, revisions};
 
@@ -26,100 +26,14 @@ use super::{cancellation, runtimes as bodies};
 /// More than a task receives in a row.
 const MANY: u64 = 10_000;
 
-/// The async methods of a watcher.
-struct Direct(Watcher);
-
-impl Receive for Direct {
-    fn of(watcher: Watcher) -> Self {
-        Self(watcher)
-    }
-
-    async fn recv(&mut self) -> Result<Event, RecvError> {
-        self.0.recv_async().await
-    }
-
-    async fn recv_batch(&mut self) -> Result<Vec<Event>, RecvError> {
-        let batch = self.0.recv_batch_async().await?;
-        Ok(batch.iter().map(|event| event.to_event()).collect())
-    }
-
-    async fn item(&mut self) -> Option<Result<Event, RecvError>> {
-        self.0.next().await
-    }
-
-    fn watcher(&self) -> &Watcher {
-        &self.0
-    }
-
-    fn into_watcher(self) -> Watcher {
-        self.0
-    }
-}
-
-impl Stream for Direct {
-    type Item = Result<Event, RecvError>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_next_unpin(cx)
-    }
-}
-
-impl FusedStream for Direct {
-    fn is_terminated(&self) -> bool {
-        self.0.is_terminated()
-    }
-}
-
-/// The async methods of a publisher.
-struct DirectPublisher(Publisher);
-
-impl Publish for DirectPublisher {
-    fn of(publisher: Publisher) -> Self {
-        Self(publisher)
-    }
-
-    async fn publish(&mut self, change: Change) -> Result<Revision, PublishError<Change>> {
-        self.0.publish_async(change).await
-    }
-
-    async fn publish_batch(
-        &mut self,
-        changes: Vec<Change>,
-    ) -> Result<Revision, PublishError<Vec<Change>>> {
-        self.0.publish_batch_async(changes).await
-    }
-
-    async fn publish_many(&mut self, entries: Entries) -> Result<Revision, PublishError<Entries>> {
-        self.0.publish_many_async(entries).await
-    }
-
-    async fn flush(&mut self) -> Result<(), WaitError> {
-        self.0.flush_async().await
-    }
-
-    async fn shutdown(mut self) -> Result<(), WaitError> {
-        self.0.close_async().await
-    }
-
-    fn revision(&self) -> Revision {
-        self.0.revision()
-    }
-}
-
-impl Reserve for DirectPublisher {
-    async fn reserve(&mut self) -> Result<Permit<'_>, ReserveError> {
-        self.0.reserve_async().await
-    }
-}
-
-/// Makes a runtime of the tests without wrappers, and runs the bodies for them.
+/// Runs the shared test bodies with a plain watcher, in the runtimes whose usual tests take a `WatchStream`.
 macro_rules! direct {
     ($($name:ident = $module:ident),*) => {$(
         struct $name;
 
         impl Runtime for $name {
             type Stream = Direct;
-            type Publisher = DirectPublisher;
+            type Publisher = InTask;
 
             fn block_on<T: Send + 'static>(body: BoxFuture<'static, T>) -> T {
                 runtimes::$name::block_on(body)
@@ -130,14 +44,7 @@ macro_rules! direct {
             }
         }
 
-        impl AsyncRuntime for $name {
-            fn batches(
-                stream: Self::Stream,
-            ) -> impl FusedStream<Item = Result<Vec<Event>, RecvError>> + Unpin + Send
-            {
-                stream.0.transactions()
-            }
-        }
+        impl AsyncRuntime for $name {}
 
         direct!($name, $module, cancellation: [
             reliable_next_receive_has_event_and_wake_up_when_a_receive_is_cancelled
@@ -176,11 +83,9 @@ macro_rules! direct {
 }
 
 direct!(
-    FuturesExecutor = futures_executor,
     TokioCurrent = tokio_current,
     TokioMulti = tokio_multi,
-    AsyncStd = async_std,
-    Smol = smol
+    AsyncStd = async_std
 );
 
 /// An engine that has published this many revisions, and watchers that have received none.
@@ -241,7 +146,7 @@ fn busy_batches_share_one_thread() {
         assert_eq!(count_polls(&mut receive), (300, expected), "round {round}");
     }
     let mut transactions = watcher.transactions();
-    publisher.publish_batch((0..300).map(|_| put("k"))).unwrap();
+    publisher.publish_transaction((0..300).map(|_| put("k"))).unwrap();
     publisher.publish(put("k")).unwrap();
     let mut receive = |cx: &mut Context<'_>| {
         let polled = transactions.poll_next_unpin(cx);
@@ -252,8 +157,8 @@ fn busy_batches_share_one_thread() {
 }
 
 #[test]
-fn wrappers_and_poll_recv_are_ready_while_events_wait() {
-    let ([mut polled, stream, batches], _dispatcher) = ready_watchers(MANY);
+fn poll_recv_is_ready_while_events_wait() {
+    let ([mut polled], _dispatcher) = ready_watchers(MANY);
     let mut cx = Context::from_waker(Waker::noop());
     // It is the turn of other tasks, and that concerns only the methods for tasks.
     for _ in 0..256 {
@@ -262,26 +167,35 @@ fn wrappers_and_poll_recv_are_ready_while_events_wait() {
     for _ in 256..MANY {
         assert!(polled.poll_recv(&mut cx).is_ready());
     }
-    let mut stream = stream.into_stream();
-    let mut transactions = batches.into_stream().transactions();
-    for _ in 0..MANY {
-        assert!(stream.poll_next_unpin(&mut cx).is_ready());
-        assert!(transactions.poll_next_unpin(&mut cx).is_ready());
-    }
 }
 
-/// Programs that import both traits: each has a method `into_stream`.
+/// Outside of tokio no budget applies, so only the watcher can yield.
 #[test]
-fn into_stream_is_the_one_of_watchers() {
-    #[allow(unused_imports, reason = "older programs import it")]
-    use futures::TryStreamExt;
-    #[allow(unused_imports, reason = "older programs import it")]
-    use kvwatch::WatcherExt;
+fn streams_of_runtimes_yield_as_watchers_do() {
+    fn ready_in_a_row(mut stream: impl Stream + Unpin) -> usize {
+        std::iter::from_fn(|| stream.next().now_or_never()).count()
+    }
+    let ([plain, for_tokio, for_async_std], _dispatcher) = ready_watchers(MANY);
+    assert_eq!(ready_in_a_row(plain), 256);
+    assert_eq!(ready_in_a_row(kvwatch::tokio::WatchStream::new(for_tokio)), 256);
+    assert_eq!(ready_in_a_row(kvwatch::async_std::WatchStream::new(for_async_std)), 256);
+}
 
-    let ([watcher], _dispatcher) = ready_watchers(1);
-    let mut stream: kvwatch::stream::WatchStream = watcher.into_stream();
-    let event = stream.try_next().now_or_never().unwrap();
-    assert_eq!(event.unwrap().unwrap().revision(), 1);
+#[test]
+fn zero_timeout_returns_every_available_event() {
+    let ([for_tokio, for_async_std], _dispatcher) = ready_watchers(MANY);
+    runtimes::TokioCurrent::block_on(Box::pin(async {
+        let mut stream = kvwatch::tokio::WatchStream::new(for_tokio);
+        for _ in 0..MANY {
+            stream.recv_timeout(Duration::ZERO).await.unwrap();
+        }
+    }));
+    runtimes::AsyncStd::block_on(Box::pin(async {
+        let mut stream = kvwatch::async_std::WatchStream::new(for_async_std);
+        for _ in 0..MANY {
+            stream.recv_timeout(Duration::ZERO).await.unwrap();
+        }
+    }));
 }
 
 #[test]
@@ -367,7 +281,7 @@ fn permits_publish_what_the_wait_made_room_for() {
     let thread = std::thread::spawn(|| dispatcher.run());
     drop(publisher.reserve().unwrap());
     let permit = publisher.reserve().unwrap();
-    assert_eq!(permit.publish_many([(7, [put("k")])]).unwrap(), 7);
+    assert_eq!(permit.publish_transactions([(7, [put("k")])]).unwrap(), 7);
     publisher.close(HANG).unwrap();
     thread.join().unwrap();
     assert_eq!(revisions(watcher.iter().map(Result::unwrap)), [1, 7]);

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::StreamExt;
-use kvwatch::tokio::{AsyncPublisher, WatchStream, wait_for};
+use kvwatch::tokio::{WatchStream, wait_for};
 use kvwatch::{
     Builder, Dispatcher, EndReason, Hub, Publisher, RecvError, RecvTimeoutError, Selector,
     WaitError,
@@ -78,7 +78,7 @@ busy!(isolated_other_tasks_run_when_a_stream_never_waits, stream => stream, {
 busy!(isolated_other_tasks_run_when_recv_batch_never_waits, stream => stream, {
     stream.recv_batch().await.unwrap();
 });
-busy!(isolated_other_tasks_run_when_a_batch_stream_never_waits, stream => stream.batches(), {
+busy!(isolated_other_tasks_run_when_a_batch_stream_never_waits, stream => stream.into_inner().transactions(), {
     stream.next().await.unwrap().unwrap();
 });
 busy!(isolated_other_tasks_run_when_recv_timeout_never_waits, stream => stream, {
@@ -136,11 +136,10 @@ fn isolated_other_tasks_run_when_a_busy_task_falls_behind() {
 
 #[test]
 fn isolated_other_tasks_run_when_a_publisher_never_waits() {
-    on_one_thread(|publisher, _hub, dispatcher| async move {
-        let mut publisher = AsyncPublisher::new(publisher);
+    on_one_thread(|mut publisher, _hub, dispatcher| async move {
         let neighbour = neighbour();
         for _ in 0..1000 {
-            publisher.publish(put("k")).await.unwrap();
+            publisher.publish_async(put("k")).await.unwrap();
         }
         assert!(neighbour.load(Ordering::SeqCst), "the neighbour starved");
         drop(dispatcher);
@@ -216,11 +215,10 @@ macro_rules! short_timeouts {
                     let watcher = hub.watch(Selector::all()).unwrap();
                     let mut stream = kvwatch::$face::WatchStream::new(watcher);
                     let publishing = <$world>::spawn(async move {
-                        let mut publisher = kvwatch::$face::AsyncPublisher::new(publisher);
                         for _ in 0..EVENTS {
-                            publisher.publish(put("k")).await.unwrap();
+                            publisher.publish_async(put("k")).await.unwrap();
                         }
-                        publisher.shutdown().await.unwrap();
+                        publisher.close_async().await.unwrap();
                     });
                     let mut next = 1;
                     for round in 0.. {
@@ -270,12 +268,11 @@ fn reliable_nothing_is_lost_when_a_receive_is_selected_against_a_ticker() {
         TokioMulti::block_on(Box::pin(async {
             let (publisher, hub) = Builder::new().spawn().unwrap();
             let mut stream = WatchStream::new(hub.watch("k").unwrap());
-            let publishing = tokio::spawn(async {
-                let mut publisher = AsyncPublisher::new(publisher);
+            let publishing = tokio::spawn(async move {
                 for _ in 0..10_000 {
-                    publisher.publish(put("k")).await.unwrap();
+                    publisher.publish_async(put("k")).await.unwrap();
                 }
-                publisher.shutdown().await.unwrap();
+                publisher.close_async().await.unwrap();
             });
             let mut ticker = tokio::time::interval(Duration::from_micros(50));
             let mut next = 1;

@@ -72,7 +72,7 @@ fn reliable_a_million_events_are_delivered_or_inside_a_lag() {
             eventually("the slow watcher catches up", || hub.stats().caught_up > 0);
         }
     }
-    publisher.shutdown(HANG).unwrap();
+    publisher.close(HANG).unwrap();
     for thread in drains.into_iter().chain([slow]) {
         let trace = join_in_time(thread);
         assert_kept(&log, &trace, Complete::UpTo(EVENTS));
@@ -148,7 +148,7 @@ fn reliable_no_wake_up_is_lost_in_rounds_of_mixed_receiving() {
         });
         last = round;
     }
-    publisher.shutdown(HANG).unwrap();
+    publisher.close(HANG).unwrap();
     let ways = join_in_time(receiver);
     println!("{last} rounds: {ways:?}");
     assert_eq!(received.load(Ordering::SeqCst), last);
@@ -202,7 +202,7 @@ fn reliable_crowd_receives_what_a_scan_finds() {
         publisher.flush(HANG).unwrap();
     }
     let last = publisher.revision();
-    publisher.shutdown(HANG).unwrap();
+    publisher.close(HANG).unwrap();
     for (mut trace, mut watcher) in crowd {
         trace.drain(&mut watcher);
         assert_kept(&log, &trace, Complete::UpTo(last));

@@ -88,7 +88,6 @@ fn receivers_come_to_rest() {
     check(async |_, mut watcher| _ = watcher.recv_batch_async().await);
     check(async |_, mut watcher| _ = watcher.next().await);
     check(async |_, watcher| _ = watcher.transactions().next().await);
-    check(async |_, watcher| _ = watcher.into_stream().batches().next().await);
     check(async |_, watcher| _ = watcher.latest().keys().next().await);
     check(async |_, watcher| _ = watcher.decoded(|_: &[u8], _: &[u8]| Some(())).next().await);
     check(async |_, watcher| {

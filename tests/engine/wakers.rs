@@ -89,7 +89,7 @@ fn clean_shutdown_returns_in_time_and_goes_on_when_a_waker_blocks() {
         wait_with(&mut stuck, &Waker::from(Arc::clone(&blocking)));
         let (woken, waker) = CountingWaker::pair();
         wait_with(&mut other, &waker);
-        let shutdown = in_time(move || publisher.shutdown(Duration::from_millis(1)));
+        let shutdown = in_time(move || publisher.close(Duration::from_millis(1)));
         let wanted = Revision::MAX;
         assert_eq!(shutdown, Err(WaitError::Timeout { wanted }));
         blocking.release();

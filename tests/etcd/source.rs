@@ -39,8 +39,7 @@ use tonic::transport::ClientTlsConfig;
 pub(super) type Seen = (u64, Vec<u8>, Option<Vec<u8>>);
 
 /// Receives up to this revision. Lags are errors.
-async fn receive_up_to(watcher: Watcher, last: u64) -> Vec<Seen> {
-    let mut events = watcher.into_stream();
+async fn receive_up_to(mut events: Watcher, last: u64) -> Vec<Seen> {
     let mut seen = Vec::new();
     while seen.last().is_none_or(|seen: &Seen| seen.0 < last) {
         let next = tokio::time::timeout(HANG, futures::StreamExt::next(&mut events)).await;

@@ -206,44 +206,6 @@ fn every_program_in_a_document_is_compiled() {
     }
 }
 
-/// Hidden methods of `Publisher`, and the wrapper that its async methods replace.
-const SECONDARY_NAMES: [&str; 5] = [
-    "publish_batch",
-    "publish_many",
-    "try_resync",
-    "resync_timeout",
-    "AsyncPublisher",
-];
-
-/// Files that define these names or record their history, and the report that the benchmarks write.
-const MAY_USE_SECONDARY_NAMES: [&str; 6] = [
-    "core/src/publisher/other.rs",
-    "adapters/src/async_publisher.rs",
-    "adapters/src/tokio.rs",
-    "adapters/src/tokio/publisher.rs",
-    "CHANGELOG.md",
-    "docs/internals/benchmark-tables.md",
-];
-
-#[test]
-fn docs_and_examples_use_the_primary_publish_methods() {
-    let is_doc = |line: &&str| ["///", "//!"].iter().any(|s| line.trim().starts_with(s));
-    let api_docs = packages().flat_map(sources);
-    let api_docs = api_docs.map(|source| {
-        let docs = source.text.lines().filter(is_doc).collect();
-        (repository().join(source.path), docs)
-    });
-    let examples = programs(&repository().join("examples"));
-    let mut uses = Vec::new();
-    for (path, text) in api_docs.chain(documents()).chain(examples) {
-        if !MAY_USE_SECONDARY_NAMES.iter().any(|at| path.ends_with(at)) {
-            let used = SECONDARY_NAMES.iter().filter(|name| text.contains(**name));
-            uses.extend(used.map(|name| format!("{}: {name}", path.display())));
-        }
-    }
-    assert!(uses.is_empty(), "{uses:#?}");
-}
-
 /// Without `-p`, Cargo sees only the default members, which have only the first examples.
 #[test]
 fn cargo_lines_name_their_package() {

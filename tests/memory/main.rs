@@ -151,7 +151,7 @@ fn clean_a_shutdown_frees_everything() {
         for watcher in &mut watchers[..25] {
             drop(watcher.try_recv());
         }
-        publisher.shutdown(HANG).unwrap();
+        publisher.close(HANG).unwrap();
         drop(watchers);
     };
     round();
@@ -246,7 +246,7 @@ fn bounded_memory_holds_what_its_bounds_say_when_nobody_watches() {
             peak / MIB
         );
         assert!(peak < 40 * MIB + ABOVE_BOUNDS, "{peak}");
-        publisher.shutdown(HANG).unwrap();
+        publisher.close(HANG).unwrap();
         drop(hub);
         eventually("everything is freed", || HEAP.allocated() <= start + SLACK);
     }
@@ -270,7 +270,7 @@ fn bounded_detached_values_keep_no_buffer() {
             kept / 1024,
             hub.stats().history.bytes / 1024
         );
-        publisher.shutdown(HANG).unwrap();
+        publisher.close(HANG).unwrap();
         kept
     };
     // An engine of the test before may free its last bytes meanwhile.
@@ -313,7 +313,7 @@ fn bounded_large_transaction_is_shared_by_all_of_its_watchers() {
             time.as_millis(),
             peak / MIB
         );
-        publisher.shutdown(HANG).unwrap();
+        publisher.close(HANG).unwrap();
         drop((watchers, hub));
         eventually("everything is freed", || HEAP.allocated() <= start + SLACK);
         peak

@@ -140,7 +140,10 @@ type Entry = (Revision, Vec<Change>);
 fn publish_on_thread(publisher: &mut Publisher, way: u8, entry: Entry) -> bool {
     match way {
         0 => _ = publisher.publish_transactions([entry]).unwrap(),
-        1 => _ = publisher.publish_many_timeout([entry], HANG).unwrap(),
+        1 => {
+            let permit = publisher.reserve_timeout(HANG).unwrap();
+            permit.publish_transactions([entry]).unwrap();
+        }
         2 => {
             _ = publisher
                 .reserve()
@@ -148,7 +151,10 @@ fn publish_on_thread(publisher: &mut Publisher, way: u8, entry: Entry) -> bool {
                 .publish_transactions([entry])
                 .unwrap();
         }
-        3 => return publisher.try_publish_many([entry]).is_ok(),
+        3 => {
+            let publish = publisher.publish_transactions_async([entry]);
+            return futures::FutureExt::now_or_never(publish).is_some_and(|result| result.is_ok());
+        }
         4 => {
             let published = publisher.publish_transactions_lossy([entry]);
             return matches!(published.unwrap(), Lossy::Queued(_));

@@ -10,8 +10,9 @@ use kvwatch::mirror::{
     MirrorError, MirrorWaitError, Snapshot, SnapshotReader, SnapshotRequest, StateEvent,
     StateWatcher, Step, View,
 };
+use kvwatch::mirror::MirrorDriver;
 use kvwatch::{
-    Builder, Change, Dispatcher, EndReason, Hub, Latest, Mirror, MirrorDriver, RecvError, Revision,
+    Builder, Change, Dispatcher, EndReason, Hub, Latest, Mirror, RecvError, Revision,
     Selector,
 };
 
@@ -197,7 +198,7 @@ impl<Rt: MirrorRuntime> MirrorFixture<Rt> {
     pub async fn write(&mut self, changes: impl IntoIterator<Item = Change>) -> Revision {
         let changes: Vec<Change> = changes.into_iter().collect();
         let revision = self.store.commit(&changes);
-        let published = self.publisher.publish_batch(changes).await;
+        let published = self.publisher.publish_transaction(changes).await;
         assert_eq!(published, Ok(revision));
         revision
     }

@@ -243,7 +243,7 @@ impl Model {
         if stats.lagged != self.lags as u64 {
             return Err(format!("{} lags, counted {}", self.lags, stats.lagged));
         }
-        self.publisher.shutdown(HANG).expect("it ends");
+        self.publisher.close(HANG).expect("it ends");
         Ok(())
     }
 

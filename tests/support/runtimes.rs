@@ -2,16 +2,17 @@
 
 use std::future::Future;
 use std::sync::OnceLock;
-use std::task::Poll;
+use std::task::{Context, Poll};
+use std::pin::Pin;
 use std::thread;
 
 use futures::StreamExt;
 use futures::channel::oneshot;
 use futures::executor::ThreadPool;
 use futures::future::BoxFuture;
-use futures::stream::FusedStream;
+use futures::stream::{FusedStream, Stream};
 use kvwatch::{
-    AsyncPublisher, Change, Entries, Event, Permit, PublishError, Publisher, RecvError,
+    Change, Entries, Event, Permit, PublishError, Publisher, RecvError,
     ReserveError, Revision, WaitError, Watcher,
 };
 
@@ -89,10 +90,6 @@ pub trait Runtime: 'static {
 pub trait AsyncRuntime:
     Runtime<Stream: FusedStream<Item = Result<Event, RecvError>> + Unpin, Publisher: Reserve>
 {
-    /// The stream of batches of the same watcher.
-    fn batches(
-        stream: Self::Stream,
-    ) -> impl FusedStream<Item = Result<Vec<Event>, RecvError>> + Unpin + Send;
 }
 
 /// The operations of a watcher.
@@ -114,11 +111,11 @@ pub trait Publish: Send + 'static {
         &mut self,
         change: Change,
     ) -> impl Future<Output = Result<Revision, PublishError<Change>>> + Send;
-    fn publish_batch(
+    fn publish_transaction(
         &mut self,
         changes: Vec<Change>,
     ) -> impl Future<Output = Result<Revision, PublishError<Vec<Change>>>> + Send;
-    fn publish_many(
+    fn publish_transactions(
         &mut self,
         entries: Entries,
     ) -> impl Future<Output = Result<Revision, PublishError<Entries>>> + Send;
@@ -129,7 +126,7 @@ pub trait Publish: Send + 'static {
 
 /// Reserving room in the ingress.
 pub trait Reserve: Publish {
-    /// See [`AsyncPublisher::reserve`].
+    /// See [`Publisher::reserve_async`].
     fn reserve(&mut self) -> impl Future<Output = Result<Permit<'_>, ReserveError>> + Send;
 }
 
@@ -205,7 +202,6 @@ macro_rules! receive {
 }
 
 receive!(
-    kvwatch::stream::WatchStream,
     kvwatch::tokio::WatchStream,
     kvwatch::async_std::WatchStream
 );
@@ -219,23 +215,23 @@ impl Publish for Publisher {
         Publisher::publish(self, change)
     }
 
-    async fn publish_batch(
+    async fn publish_transaction(
         &mut self,
         changes: Vec<Change>,
     ) -> Result<Revision, PublishError<Vec<Change>>> {
-        Publisher::publish_batch(self, changes)
+        Publisher::publish_transaction(self, changes)
     }
 
-    async fn publish_many(&mut self, entries: Entries) -> Result<Revision, PublishError<Entries>> {
-        Publisher::publish_many(self, entries)
+    async fn publish_transactions(&mut self, entries: Entries) -> Result<Revision, PublishError<Entries>> {
+        Publisher::publish_transactions(self, entries)
     }
 
     async fn flush(&mut self) -> Result<(), WaitError> {
         Publisher::flush(self, HANG)
     }
 
-    async fn shutdown(self) -> Result<(), WaitError> {
-        Publisher::shutdown(self, HANG)
+    async fn shutdown(mut self) -> Result<(), WaitError> {
+        self.close(HANG)
     }
 
     fn revision(&self) -> Revision {
@@ -243,68 +239,99 @@ impl Publish for Publisher {
     }
 }
 
-macro_rules! publish {
-    ($($publisher:ty),*) => {$(
-        impl Publish for $publisher {
-            fn of(publisher: Publisher) -> Self {
-                Self::new(publisher)
-            }
+/// The async methods of a watcher.
+#[derive(Debug)]
+pub struct Direct(Watcher);
 
-            async fn publish(&mut self, change: Change) -> Result<Revision, PublishError<Change>> {
-                self.publish(change).await
-            }
+impl Receive for Direct {
+    fn of(watcher: Watcher) -> Self {
+        Self(watcher)
+    }
 
-            async fn publish_batch(
-                &mut self,
-                changes: Vec<Change>,
-            ) -> Result<Revision, PublishError<Vec<Change>>> {
-                self.publish_batch(changes).await
-            }
+    async fn recv(&mut self) -> Result<Event, RecvError> {
+        self.0.recv_async().await
+    }
 
-            async fn publish_many(
-                &mut self,
-                entries: Entries,
-            ) -> Result<Revision, PublishError<Entries>> {
-                self.publish_many(entries).await
-            }
+    async fn recv_batch(&mut self) -> Result<Vec<Event>, RecvError> {
+        let batch = self.0.recv_batch_async().await?;
+        Ok(batch.iter().map(|event| event.to_event()).collect())
+    }
 
-            async fn flush(&mut self) -> Result<(), WaitError> {
-                (*self).flush().await
-            }
+    async fn item(&mut self) -> Option<Result<Event, RecvError>> {
+        self.0.next().await
+    }
 
-            async fn shutdown(self) -> Result<(), WaitError> {
-                self.shutdown().await
-            }
+    fn watcher(&self) -> &Watcher {
+        &self.0
+    }
 
-            fn revision(&self) -> Revision {
-                self.revision()
-            }
-        }
-
-        impl Reserve for $publisher {
-            async fn reserve(&mut self) -> Result<Permit<'_>, ReserveError> {
-                self.reserve().await
-            }
-        }
-    )*};
+    fn into_watcher(self) -> Watcher {
+        self.0
+    }
 }
 
-publish!(AsyncPublisher, kvwatch::tokio::AsyncPublisher);
+impl Stream for Direct {
+    type Item = Result<Event, RecvError>;
 
-macro_rules! async_runtime {
-    ($($runtime:ty),*) => {$(
-        impl AsyncRuntime for $runtime {
-            fn batches(
-                stream: Self::Stream,
-            ) -> impl FusedStream<Item = Result<Vec<Event>, RecvError>> + Unpin + Send
-            {
-                stream.batches()
-            }
-        }
-    )*};
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.0.poll_next_unpin(cx)
+    }
 }
 
-async_runtime!(FuturesExecutor, TokioCurrent, TokioMulti, AsyncStd, Smol);
+impl FusedStream for Direct {
+    fn is_terminated(&self) -> bool {
+        self.0.is_terminated()
+    }
+}
+
+/// The async methods of a publisher.
+#[derive(Debug)]
+pub struct InTask(Publisher);
+
+impl Publish for InTask {
+    fn of(publisher: Publisher) -> Self {
+        Self(publisher)
+    }
+
+    async fn publish(&mut self, change: Change) -> Result<Revision, PublishError<Change>> {
+        self.0.publish_async(change).await
+    }
+
+    async fn publish_transaction(
+        &mut self,
+        changes: Vec<Change>,
+    ) -> Result<Revision, PublishError<Vec<Change>>> {
+        self.0.publish_transaction_async(changes).await
+    }
+
+    async fn publish_transactions(&mut self, entries: Entries) -> Result<Revision, PublishError<Entries>> {
+        self.0.publish_transactions_async(entries).await
+    }
+
+    async fn flush(&mut self) -> Result<(), WaitError> {
+        self.0.hub().wait_for_async(self.0.revision()).await
+    }
+
+    async fn shutdown(mut self) -> Result<(), WaitError> {
+        self.0.close_async().await
+    }
+
+    fn revision(&self) -> Revision {
+        self.0.revision()
+    }
+}
+
+impl Reserve for InTask {
+    async fn reserve(&mut self) -> Result<Permit<'_>, ReserveError> {
+        self.0.reserve_async().await
+    }
+}
+
+impl AsyncRuntime for FuturesExecutor {}
+impl AsyncRuntime for TokioCurrent {}
+impl AsyncRuntime for TokioMulti {}
+impl AsyncRuntime for AsyncStd {}
+impl AsyncRuntime for Smol {}
 
 /// Plain threads.
 #[derive(Debug)]
@@ -328,8 +355,8 @@ impl Runtime for Blocking {
 pub struct FuturesExecutor;
 
 impl Runtime for FuturesExecutor {
-    type Stream = kvwatch::stream::WatchStream;
-    type Publisher = AsyncPublisher;
+    type Stream = Direct;
+    type Publisher = InTask;
 
     fn block_on<T: Send + 'static>(body: BoxFuture<'static, T>) -> T {
         futures::executor::block_on(body)
@@ -348,7 +375,7 @@ pub struct TokioCurrent;
 
 impl Runtime for TokioCurrent {
     type Stream = kvwatch::tokio::WatchStream;
-    type Publisher = kvwatch::tokio::AsyncPublisher;
+    type Publisher = InTask;
 
     fn block_on<T: Send + 'static>(body: BoxFuture<'static, T>) -> T {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
@@ -367,7 +394,7 @@ pub struct TokioMulti;
 
 impl Runtime for TokioMulti {
     type Stream = kvwatch::tokio::WatchStream;
-    type Publisher = kvwatch::tokio::AsyncPublisher;
+    type Publisher = InTask;
 
     fn block_on<T: Send + 'static>(body: BoxFuture<'static, T>) -> T {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
@@ -387,7 +414,7 @@ pub struct AsyncStd;
 
 impl Runtime for AsyncStd {
     type Stream = kvwatch::async_std::WatchStream;
-    type Publisher = AsyncPublisher;
+    type Publisher = InTask;
 
     fn block_on<T: Send + 'static>(body: BoxFuture<'static, T>) -> T {
         async_std::task::block_on(body)
@@ -403,8 +430,8 @@ impl Runtime for AsyncStd {
 pub struct Smol;
 
 impl Runtime for Smol {
-    type Stream = kvwatch::stream::WatchStream;
-    type Publisher = AsyncPublisher;
+    type Stream = Direct;
+    type Publisher = InTask;
 
     fn block_on<T: Send + 'static>(body: BoxFuture<'static, T>) -> T {
         smol::block_on(body)

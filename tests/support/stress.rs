@@ -344,7 +344,7 @@ impl Round {
         done.store(true, Ordering::SeqCst);
         let store = Arc::into_inner(store).expect("the writers are gone");
         let store = store.into_inner().expect("no writer panicked");
-        store.publisher.shutdown(HANG).expect("it ends");
+        store.publisher.close(HANG).expect("it ends");
         watchers.into_iter().for_each(join_in_time);
         let traces = Arc::into_inner(traces).expect("the watchers are gone");
         let traces = traces.into_inner().expect("no watcher panicked");

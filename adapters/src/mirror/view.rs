@@ -265,15 +265,6 @@ impl<T> View<T> {
         self.map.range(start, end)
     }
 
-    /// An alias of `range(key..)`.
-    #[doc(hidden)]
-    pub fn iter_from<'a>(
-        &'a self,
-        key: &'a [u8],
-    ) -> impl Iterator<Item = (&'a Bytes, &'a Entry<T>)> {
-        self.range(key..)
-    }
-
     /// The keys that a part of a selector matches.
     pub(super) fn part<'a>(
         &'a self,

@@ -86,7 +86,7 @@ async fn put_keys(etcd: &Server, count: usize) -> Result<(), AnyError> {
 fn watch_keys(hub: &Hub, count: usize) -> Result<JoinSet<()>, AnyError> {
     let mut watching = JoinSet::new();
     for number in 0..count {
-        let mut events = hub.watch(Selector::exact(key(number)))?.into_stream();
+        let mut events = hub.watch(Selector::exact(key(number)))?;
         watching.spawn(async move { while events.next().await.is_some() {} });
     }
     Ok(watching)
@@ -97,7 +97,7 @@ async fn latency(etcd: &Server, others: usize) -> Result<Vec<f64>, AnyError> {
     let (hub, _source, driver) = source(etcd).connect().await?;
     let _following = abort_on_drop(driver);
     let _others = watch_keys(&hub, others)?;
-    let mut events = hub.watch(Selector::all())?.into_stream();
+    let mut events = hub.watch(Selector::all())?;
     let receiving = tokio::spawn(async move {
         let mut arrived = Vec::with_capacity(PACED);
         while arrived.len() < PACED && events.next().await.is_some() {

@@ -56,6 +56,12 @@ impl Publisher {
         self.end(self.sender.shutdown_reason(), timeout)
     }
 
+    /// Lets the shutdown end with [`EndReason::ShutDown`] even after a cancelled or refused publish. Sources need this.
+    #[doc(hidden)]
+    pub fn forget_commits(&mut self) {
+        self.sender.forget_commits();
+    }
+
     /// Ends the engine after everything published, and waits until it has ended.
     pub(super) fn end(&mut self, reason: EndReason, timeout: Duration) -> Result<(), WaitError> {
         let start = Instant::now();

@@ -159,6 +159,13 @@ impl Publisher {
         self.end(EndReason::SourceReset, timeout)
     }
 
+    /// Like [`reset`](Self::reset), but returns without waiting. [`Hub::ended`](crate::Hub::ended) awaits the end.
+    #[doc(hidden)]
+    pub fn start_reset(self) {
+        self.close_replay();
+        self.sender.engine().scheduler.close(EndReason::SourceReset);
+    }
+
     /// Takes over the lineage of a remote store that has restarted, and switches to its last epoch. Watchers
     /// continue. Returns `false`, and changes nothing, if that store lacks a revision that was published here, or
     /// that an accepted bookmark covers: [reset](Self::reset) then.

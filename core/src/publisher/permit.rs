@@ -79,7 +79,7 @@ impl<'a> Permit<'a> {
         revision: Revision,
         changes: impl IntoIterator<Item = Change>,
     ) -> Result<Revision, PublishError<Vec<Change>>> {
-        self.publisher.try_resync(revision, changes)
+        self.publisher.resync_within(revision, changes, WaitPolicy::Try)
     }
 }
 

@@ -147,31 +147,8 @@ impl Publisher {
         async move {
             let _ = unpublished.publisher.room().await;
             let (publisher, [(revision, changes)]) = unpublished.take();
-            publisher.try_resync(revision, changes)
+            publisher.resync_within(revision, changes, WaitPolicy::Try)
         }
-    }
-
-    /// The async version of [`flush`](Self::flush), without a timeout.
-    ///
-    /// Cancel safe: it only waits.
-    ///
-    /// ```
-    /// # use kvwatch_core::{Builder, Change};
-    /// # futures::executor::block_on(async {
-    /// # let (mut publisher, hub) = Builder::new().spawn()?;
-    /// let watcher = hub.watch("a")?;
-    /// publisher.publish_async(Change::put("a", "1")).await?;
-    /// publisher.flush_async().await?;
-    /// assert_eq!(watcher.len(), 1);
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// # }).unwrap();
-    /// ```
-    ///
-    /// # Errors
-    /// [`Closed`](WaitError::Closed) if the dispatcher stops before that.
-    #[doc(hidden)]
-    pub async fn flush_async(&self) -> Result<(), WaitError> {
-        self.hub().wait_for_async(self.revision()).await
     }
 
     /// The async version of [`close`](Self::close), without a timeout. The shutdown begins with this

@@ -8,7 +8,7 @@ use futures_core::stream::{FusedStream, Stream};
 
 use super::Watcher;
 use super::iter::item;
-use super::stream::{BatchStream, WatchStream};
+use super::stream::BatchStream;
 use crate::batch::Batch;
 use crate::error::RecvError;
 use crate::event::Event;
@@ -101,24 +101,7 @@ impl Watcher {
     /// # }).unwrap();
     /// ```
     pub fn transactions(self) -> BatchStream {
-        WatchStream::new(self).transactions().in_turns()
-    }
-
-    /// Turns this into a [`WatchStream`]. Unlike the watcher's own stream, it never yields to other
-    /// tasks while events are available.
-    ///
-    /// ```
-    /// # use kvwatch_core::{Builder, Change};
-    /// # futures::executor::block_on(async {
-    /// # let (mut publisher, hub) = Builder::new().spawn()?;
-    /// let mut events = hub.watch("a")?.into_stream();
-    /// publisher.publish(Change::put("a", "1"))?;
-    /// assert_eq!(events.recv().await?.revision(), 1);
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// # }).unwrap();
-    /// ```
-    pub fn into_stream(self) -> WatchStream {
-        WatchStream::new(self)
+        BatchStream { watcher: self }
     }
 
     /// Polls for the next event, and lets other tasks run now and then.

@@ -148,14 +148,14 @@ impl Proxy {
     /// [records](crate::record).
     ///
     /// ```no_run
-    /// use kvwatch::{Selector, stream::WatchStream};
+    /// use kvwatch::Selector;
     /// use kvwatch_etcd::{proxy::Proxy, record};
     ///
     /// # async fn follow(proxy: Proxy) -> Result<(), Box<dyn std::error::Error>> {
-    /// let mut events = WatchStream::new(proxy.hub().watch(Selector::prefix("app/"))?);
+    /// let mut events = proxy.hub().watch(Selector::prefix("app/"))?;
     /// loop {
     ///     // The hub also ends when a backup of etcd was restored. Then there is another one.
-    ///     let event = events.recv().await?;
+    ///     let event = events.recv_async().await?;
     ///     println!("{:?}", record::event(event.as_ref()).kv);
     /// }
     /// # }

@@ -213,14 +213,14 @@ impl SourceHandle {
     /// let source = EtcdSource::to(["http://127.0.0.1:2379"]).prefix("app/");
     /// let (hub, mut source, driver) = source.connect().await?;
     /// tokio::spawn(driver.run());
-    /// let mut events = hub.watch("app/port")?.into_stream();
+    /// let mut events = hub.watch("app/port")?;
     /// loop {
-    ///     match events.recv().await {
+    ///     match events.recv_async().await {
     ///         Ok(event) => println!("{event:?}"),
     ///         Err(RecvError::Lagged(missed)) => println!("{missed}"),
     ///         Err(RecvError::Closed(EndReason::SourceReset)) => {
     ///             let hub = source.hub_changed().await;
-    ///             events = hub.watch("app/port")?.into_stream();
+    ///             events = hub.watch("app/port")?;
     ///         }
     ///         Err(ended) => return Err(ended.into()),
     ///     }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use kvwatch::stream::WatchStream;
 use kvwatch::{Event, RecvError, WatchOptions};
 use smol::Timer;
 use smol::future::{or, pending};
@@ -28,10 +27,9 @@ pub(crate) async fn delete_silent(catalogue: Catalogue, silence: Duration) -> Re
         }
         let options = WatchOptions::new().start_revision(revision + 1);
         let watcher = catalogue.hub.watch_with(Catalogue::entries(), options)?;
-        let mut events = WatchStream::new(watcher);
         loop {
             let oldest = oldest_heartbeat(&heartbeats);
-            let event = async { Outcome::Event(events.recv().await) };
+            let event = async { Outcome::Event(watcher.recv_async().await) };
             let silence = async {
                 let (name, since) = match oldest {
                     Some(oldest) => oldest,

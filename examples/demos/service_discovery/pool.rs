@@ -6,7 +6,6 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use kvwatch::stream::WatchStream;
 use kvwatch::{RecvError, WatchOptions};
 use smol::Timer;
 use smol::channel::{Receiver, Sender, bounded};
@@ -78,9 +77,8 @@ impl Pool {
             }
             let options = WatchOptions::new().start_revision(revision + 1);
             let watcher = catalogue.hub.watch_with(Catalogue::entries(), options)?;
-            let mut events = WatchStream::new(watcher);
             loop {
-                match events.recv().await {
+                match watcher.recv_async().await {
                     Ok(event) => match event.value() {
                         Some(value) => self.connect(event.key(), value).await?,
                         None => self.remove(&name(event.key())?),

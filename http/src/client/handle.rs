@@ -4,7 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use kvwatch::source::{Source, Status};
-use kvwatch::{Hub, Mirror, MirrorDriver, Selector, WatchError};
+use kvwatch::mirror::MirrorDriver;
+use kvwatch::{Hub, Mirror, Selector, WatchError};
 use tokio::sync::Notify;
 
 use super::error::ClientError;

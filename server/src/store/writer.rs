@@ -297,7 +297,7 @@ impl Writer {
         }
         let publisher = self.publisher.as_mut().ok_or(StoreError::Closed)?;
         if !outcome.transactions.is_empty() {
-            publisher.publish_many(outcome.transactions)?;
+            publisher.publish_transactions(outcome.transactions)?;
         }
         if let Some(revision) = outcome.compacted {
             publisher.compact(revision)?;

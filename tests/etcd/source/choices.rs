@@ -95,7 +95,7 @@ async fn clean_a_replaced_history_ends_the_driver_or_is_made_up_for() {
         let source = patient_source([&endpoint]).prefix("k/");
         let (hub, handle, driver) = source.on_divergence(action).connect().await.unwrap();
         let mut driving = pin!(driver.run());
-        let mut events = hub.watch(Selector::all()).unwrap().into_stream();
+        let mut events = hub.watch(Selector::all()).unwrap();
         let published = client.put("k/b", "2").await.unwrap().cast_unsigned();
         let event = tokio::select! {
             event = events.next() => event.unwrap().unwrap(),
