@@ -43,7 +43,10 @@ pub(super) async fn clean_stream_stays_ended_once_it_has_ended<Rt: AsyncRuntime>
         assert_eq!(stream.next().await, None);
         assert_eq!(stream.next().await, None);
 
-        let mut batches = ending_stream::<Rt>(reason).await.into_watcher().transactions();
+        let mut batches = ending_stream::<Rt>(reason)
+            .await
+            .into_watcher()
+            .transactions();
         assert_eq!(batches.next().await.unwrap().unwrap().len(), 1);
         assert!(!batches.is_terminated());
         assert_eq!(batches.next().await, Some(Err(closed)));
@@ -53,7 +56,9 @@ pub(super) async fn clean_stream_stays_ended_once_it_has_ended<Rt: AsyncRuntime>
     }
     let (publisher, hub) = running::<Rt>(Builder::new());
     let mut stream = watch::<Rt>(&hub, WatchOptions::new());
-    let mut batches = watch::<Rt>(&hub, WatchOptions::new()).into_watcher().transactions();
+    let mut batches = watch::<Rt>(&hub, WatchOptions::new())
+        .into_watcher()
+        .transactions();
     publisher.shutdown().await.expect("it ran");
     assert_eq!((stream.next().await, stream.next().await), (None, None));
     assert_eq!((batches.next().await, batches.next().await), (None, None));

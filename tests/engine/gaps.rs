@@ -13,9 +13,9 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::executor::block_on;
 use kvwatch::{
-    Bookmark, Builder, Change, EndReason, Hub, Lossy, PublishErrorKind, RecvError,
-    Replay, ReplayError, ReplayRequest, Replayed, Revision, Selector, TryRecvError, WaitError,
-    WatchError, WatchOptions, Watcher,
+    Bookmark, Builder, Change, EndReason, Hub, Lossy, PublishErrorKind, RecvError, Replay,
+    ReplayError, ReplayRequest, Replayed, Revision, Selector, TryRecvError, WaitError, WatchError,
+    WatchOptions, Watcher,
 };
 use kvwatch_tests::{
     CountingWaker, HANG, dropped, eventually, inline_engine, join_in_time, lost, put,
@@ -140,7 +140,12 @@ fn reliable_resync_does_not_heal_where_more_was_lost() {
     let mut watcher = hub.watch("k").unwrap();
     publisher.publish(put("k")).unwrap();
     publisher.publish_lossy(put("k")).unwrap();
-    assert!(publisher.resync_async(9, [put("k")]).now_or_never().is_none());
+    assert!(
+        publisher
+            .resync_async(9, [put("k")])
+            .now_or_never()
+            .is_none()
+    );
     assert_eq!(publisher.revision(), 2);
     let dispatching = thread::spawn(|| dispatcher.run());
     publisher.resync(9, [put("k")]).unwrap();
@@ -263,7 +268,12 @@ fn reliable_cancelled_revisions_are_told_when_later_ones_are_dropped() {
     let outcome = publisher.publish_transactions_lossy([(3, [])]).unwrap();
     assert_eq!(outcome, Lossy::Dropped(3));
     // So is a jump that the store gives up.
-    assert!(publisher.resync_async(5, [put("k")]).now_or_never().is_none());
+    assert!(
+        publisher
+            .resync_async(5, [put("k")])
+            .now_or_never()
+            .is_none()
+    );
     let dispatching = thread::spawn(|| dispatcher.run());
     publisher.publish_transactions(entry(7)).unwrap();
     publisher.close(HANG).unwrap();
@@ -286,9 +296,15 @@ fn reliable_revisions_are_told_when_their_publish_is_dropped_before_it_begins() 
     let mut watcher = hub.watch("k").unwrap();
     let entry = |revision| [(revision, [put("k")])];
     drop(publisher.publish_transactions_async(entry(1)));
-    assert_eq!(block_on(publisher.publish_transactions_async(entry(2))), Ok(2));
+    assert_eq!(
+        block_on(publisher.publish_transactions_async(entry(2))),
+        Ok(2)
+    );
     drop(publisher.resync_async(5, [put("k")]));
-    assert_eq!(block_on(publisher.publish_transactions_async(entry(6))), Ok(6));
+    assert_eq!(
+        block_on(publisher.publish_transactions_async(entry(6))),
+        Ok(6)
+    );
     for (lagged, next) in [(lost(1, 1, false), 2), (lost(3, 5, false), 6)] {
         assert_eq!(lag(&mut watcher), lagged);
         assert_eq!(watcher.try_recv().unwrap().revision(), next);
@@ -304,7 +320,10 @@ fn reliable_revisions_are_told_when_their_publish_is_dropped_by_a_panic() {
         panic!("expected");
     }));
     assert!(panicked.is_err());
-    assert_eq!(block_on(publisher.publish_transactions_async([(2, [put("k")])])), Ok(2));
+    assert_eq!(
+        block_on(publisher.publish_transactions_async([(2, [put("k")])])),
+        Ok(2)
+    );
     assert_eq!(lag(&mut watcher), lost(1, 1, false));
 }
 

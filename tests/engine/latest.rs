@@ -45,7 +45,10 @@ async fn reliable_newest_event_of_each_key_is_received<Rt: MirrorRuntime>() {
     let prev = PrevValue::Value("v".into());
     let deletion = Change::delete("b").with_prev_value(prev.clone());
     let transaction = vec![put("d"), deletion, put("d")];
-    publisher.publish_transaction(transaction).await.expect("it runs");
+    publisher
+        .publish_transaction(transaction)
+        .await
+        .expect("it runs");
 
     assert_eq!(
         summary(&Rt::latest(&mut latest).await.unwrap()),
@@ -143,8 +146,14 @@ async fn bookmarkable_nothing_is_missed_when_a_watch_resumes_at_the_progress<Rt:
     for key in ["a", "b", "a"] {
         publisher.publish(put(key)).await.expect("it runs");
     }
-    publisher.publish_transaction(transaction).await.expect("it runs");
-    publisher.publish_transaction(vec![]).await.expect("it runs");
+    publisher
+        .publish_transaction(transaction)
+        .await
+        .expect("it runs");
+    publisher
+        .publish_transaction(vec![])
+        .await
+        .expect("it runs");
     let mut got = Vec::new();
     for known in [2, 3, 3, 5] {
         got.push(Rt::latest(&mut first).await.unwrap());

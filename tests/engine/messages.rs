@@ -220,7 +220,10 @@ fn every_publish_times_out_when_the_ingress_stays_full() {
     let permit = publisher.reserve_timeout(short).unwrap();
     assert_eq!(permit.publish_transaction([put("a")]).unwrap(), 1);
     let refused = publisher.reserve_timeout(short).unwrap_err();
-    assert!(matches!(refused.kind(), kvwatch::PublishErrorKind::Full { .. }));
+    assert!(matches!(
+        refused.kind(),
+        kvwatch::PublishErrorKind::Full { .. }
+    ));
     let refused = publisher.publish_timeout(put("a"), short);
     assert_eq!(refused.unwrap_err().into_input(), put("a"));
     let dropped = publisher.publish_lossy(put("a")).unwrap();

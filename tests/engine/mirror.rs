@@ -2,10 +2,10 @@
 
 use std::convert::Infallible;
 
+use kvwatch::mirror::MirrorDriver;
 use kvwatch::mirror::{
     MirrorEnd, MirrorError, MirrorOptions, MirrorWaitError, Snapshot, SnapshotReader, Step,
 };
-use kvwatch::mirror::MirrorDriver;
 use kvwatch::{Builder, Change, EndReason, Mirror, Selector, WatchError};
 use kvwatch_tests::mirrors::{MirrorFixture, MirrorRuntime};
 use kvwatch_tests::runtimes::Publish;
@@ -84,7 +84,11 @@ async fn reliable_mirror_goes_on_when_the_snapshot_is_ahead_of_the_watch<Rt: Mir
         Rt::step(&mut driver).await.unwrap(),
         Step::Loaded { revision: 1 }
     );
-    fixture.publisher.publish_transaction(changes).await.unwrap();
+    fixture
+        .publisher
+        .publish_transaction(changes)
+        .await
+        .unwrap();
     assert_eq!(driver.try_step().unwrap(), Step::Idle);
     fixture.write([a("2")]).await;
     let applied = Step::Applied {

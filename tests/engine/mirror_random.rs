@@ -7,8 +7,8 @@ use std::thread::{self, JoinHandle};
 
 use futures::channel::oneshot;
 use futures::future::{Either, select};
-use kvwatch::mirror::{MirrorError, Snapshot, SnapshotReader, SnapshotRequest, Step};
 use kvwatch::mirror::MirrorDriver;
+use kvwatch::mirror::{MirrorError, Snapshot, SnapshotReader, SnapshotRequest, Step};
 use kvwatch::{Builder, Change, EndReason, Hub, Mirror, Revision, Selector};
 use kvwatch_tests::committed::Committed;
 use kvwatch_tests::mirrors::MirrorRuntime;
@@ -381,7 +381,10 @@ async fn atomic_no_reader_sees_a_mixed_state_when_transactions_are_applied<Rt: M
         .map(|(n, &amount)| account(n, amount))
         .collect();
     assert_eq!(store.commit(&opening), 1);
-    publisher.publish_transaction(opening).await.expect("it runs");
+    publisher
+        .publish_transaction(opening)
+        .await
+        .expect("it runs");
 
     let read = {
         let store = store.clone();

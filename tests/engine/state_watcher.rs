@@ -2,14 +2,14 @@
 
 use std::sync::{Arc, Mutex};
 
+use kvwatch::mirror::MirrorDriver;
 use kvwatch::mirror::{
     Snapshot, SnapshotReader, SnapshotRequest, StateEvent, StateWatcher, Step, View,
     WatchStateError,
 };
-use kvwatch::mirror::MirrorDriver;
 use kvwatch::{
-    Builder, Change, EndReason, Event, Hub, Mirror, RecvError, Revision, Selector,
-    TryRecvError, WatchError,
+    Builder, Change, EndReason, Event, Hub, Mirror, RecvError, Revision, Selector, TryRecvError,
+    WatchError,
 };
 use kvwatch_tests::committed::Committed;
 use kvwatch_tests::mirrors::MirrorRuntime;

@@ -146,7 +146,9 @@ fn busy_batches_share_one_thread() {
         assert_eq!(count_polls(&mut receive), (300, expected), "round {round}");
     }
     let mut transactions = watcher.transactions();
-    publisher.publish_transaction((0..300).map(|_| put("k"))).unwrap();
+    publisher
+        .publish_transaction((0..300).map(|_| put("k")))
+        .unwrap();
     publisher.publish(put("k")).unwrap();
     let mut receive = |cx: &mut Context<'_>| {
         let polled = transactions.poll_next_unpin(cx);
@@ -177,8 +179,14 @@ fn streams_of_runtimes_yield_as_watchers_do() {
     }
     let ([plain, for_tokio, for_async_std], _dispatcher) = ready_watchers(MANY);
     assert_eq!(ready_in_a_row(plain), 256);
-    assert_eq!(ready_in_a_row(kvwatch::tokio::WatchStream::new(for_tokio)), 256);
-    assert_eq!(ready_in_a_row(kvwatch::async_std::WatchStream::new(for_async_std)), 256);
+    assert_eq!(
+        ready_in_a_row(kvwatch::tokio::WatchStream::new(for_tokio)),
+        256
+    );
+    assert_eq!(
+        ready_in_a_row(kvwatch::async_std::WatchStream::new(for_async_std)),
+        256
+    );
 }
 
 #[test]

@@ -9,7 +9,7 @@ use kvwatch::{Bookmark, Hub, Selector, WatchOptions};
 use kvwatch_redb::{Options, TableEvent, WatchKey, WatchedDatabase, watched_key};
 use kvwatch_sqlite::rusqlite::Connection;
 use kvwatch_sqlite::{SqlitePositions, Watched, table};
-use redb5::{Database, TableDefinition, Value};
+use redb::{Database, TableDefinition, Value};
 
 use crate::{Release, SECOND, SIXTH, THIRD, describe};
 

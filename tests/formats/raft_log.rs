@@ -8,7 +8,7 @@ use kvwatch::{
     BuildError, Event, Hub, PrevValue, RecvError, Revision, Selector, WatchError, WatchOptions,
 };
 use kvwatch_log::{ChangeLog, OpenError, Options};
-use redb5::{Database, ReadableDatabase, ReadableTable, TableDefinition};
+use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 
 use crate::memory::Memory;
 use crate::{FIFTH, FOURTH};

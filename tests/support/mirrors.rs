@@ -6,14 +6,13 @@ use std::sync::{Arc, Mutex};
 
 use futures::StreamExt;
 use kvwatch::latest::LatestEvent;
+use kvwatch::mirror::MirrorDriver;
 use kvwatch::mirror::{
     MirrorError, MirrorWaitError, Snapshot, SnapshotReader, SnapshotRequest, StateEvent,
     StateWatcher, Step, View,
 };
-use kvwatch::mirror::MirrorDriver;
 use kvwatch::{
-    Builder, Change, Dispatcher, EndReason, Hub, Latest, Mirror, RecvError, Revision,
-    Selector,
+    Builder, Change, Dispatcher, EndReason, Hub, Latest, Mirror, RecvError, Revision, Selector,
 };
 
 use crate::HANG;

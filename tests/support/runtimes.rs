@@ -1,9 +1,9 @@
 //! The runtimes that kvwatch supports, behind one trait, so that one test body runs in each.
 
 use std::future::Future;
+use std::pin::Pin;
 use std::sync::OnceLock;
 use std::task::{Context, Poll};
-use std::pin::Pin;
 use std::thread;
 
 use futures::StreamExt;
@@ -12,8 +12,8 @@ use futures::executor::ThreadPool;
 use futures::future::BoxFuture;
 use futures::stream::{FusedStream, Stream};
 use kvwatch::{
-    Change, Entries, Event, Permit, PublishError, Publisher, RecvError,
-    ReserveError, Revision, WaitError, Watcher,
+    Change, Entries, Event, Permit, PublishError, Publisher, RecvError, ReserveError, Revision,
+    WaitError, Watcher,
 };
 
 use crate::HANG;
@@ -201,10 +201,7 @@ macro_rules! receive {
     )*};
 }
 
-receive!(
-    kvwatch::tokio::WatchStream,
-    kvwatch::async_std::WatchStream
-);
+receive!(kvwatch::tokio::WatchStream, kvwatch::async_std::WatchStream);
 
 impl Publish for Publisher {
     fn of(publisher: Publisher) -> Self {
@@ -222,7 +219,10 @@ impl Publish for Publisher {
         Publisher::publish_transaction(self, changes)
     }
 
-    async fn publish_transactions(&mut self, entries: Entries) -> Result<Revision, PublishError<Entries>> {
+    async fn publish_transactions(
+        &mut self,
+        entries: Entries,
+    ) -> Result<Revision, PublishError<Entries>> {
         Publisher::publish_transactions(self, entries)
     }
 
@@ -304,7 +304,10 @@ impl Publish for InTask {
         self.0.publish_transaction_async(changes).await
     }
 
-    async fn publish_transactions(&mut self, entries: Entries) -> Result<Revision, PublishError<Entries>> {
+    async fn publish_transactions(
+        &mut self,
+        entries: Entries,
+    ) -> Result<Revision, PublishError<Entries>> {
         self.0.publish_transactions_async(entries).await
     }
 

@@ -153,7 +153,8 @@ impl Input for Publisher {
         let entries = events
             .drain(..)
             .map(|event| (event.seq, [Change::put(event.key, event.value)]));
-        self.publish_transactions(entries).expect("revisions increase");
+        self.publish_transactions(entries)
+            .expect("revisions increase");
     }
 }
 

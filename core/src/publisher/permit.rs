@@ -79,7 +79,8 @@ impl<'a> Permit<'a> {
         revision: Revision,
         changes: impl IntoIterator<Item = Change>,
     ) -> Result<Revision, PublishError<Vec<Change>>> {
-        self.publisher.resync_within(revision, changes, WaitPolicy::Try)
+        self.publisher
+            .resync_within(revision, changes, WaitPolicy::Try)
     }
 }
 

@@ -22,8 +22,8 @@
 //! mirrors, subscriptions, work queues. [`WatchedDatabase`] says what is guaranteed, and the
 //! [reference](https://github.com/kvwatch/kvwatch/blob/main/docs/library/reference/redb.md) compares durability settings.
 //!
-//! This crate takes redb 5, and re-exports it as [`redb`]. The feature `redb` of `kvwatch` is unrelated: it takes
-//! redb 4, and only stores the positions of subscriptions. Use [`WatchedDatabase::positions`] instead.
+//! This crate takes redb 5, and re-exports it as [`redb`]. The feature `redb` of `kvwatch` is unrelated: it only
+//! stores the positions of subscriptions in a plain database. Use [`WatchedDatabase::positions`] instead.
 #![forbid(unsafe_code)]
 
 #[cfg(doctest)]

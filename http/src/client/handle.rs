@@ -3,8 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use kvwatch::source::{Source, Status};
 use kvwatch::mirror::MirrorDriver;
+use kvwatch::source::{Source, Status};
 use kvwatch::{Hub, Mirror, Selector, WatchError};
 use tokio::sync::Notify;
 

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use kvwatch::Revision;
 use kvwatch_etcd::wire::mvccpb::KeyValue;
 use kvwatch_etcd::{KeyRange, MAX_TTL, MIN_TTL, StoreError, record};
-use redb5::backends::FileBackend;
-use redb5::{ReadableTable, WriteTransaction};
+use redb::backends::FileBackend;
+use redb::{ReadableTable, WriteTransaction};
 
 use super::contents::{Change, Contents};
 use super::input::{Input, unreadable};

@@ -8,8 +8,8 @@ use std::io;
 use std::path::Path;
 
 use kvwatch::LockFile;
-use redb5::StorageBackend;
-use redb5::backends::FileBackend;
+use redb::StorageBackend;
+use redb::backends::FileBackend;
 
 use crate::store::disk::{DATA, Disk, Folder, JOURNAL, RESTORING, is_same, lock_alone};
 

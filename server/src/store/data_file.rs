@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use kvwatch_etcd::StoreError;
-use redb5::{
+use redb::{
     Database, Durability, ReadTransaction, ReadableDatabase, StorageBackend, WriteTransaction,
 };
 

@@ -18,8 +18,8 @@ use std::sync::OnceLock;
 
 use kvwatch::LockFile;
 use parking_lot::Mutex;
-use redb5::StorageBackend;
-use redb5::backends::FileBackend;
+use redb::StorageBackend;
+use redb::backends::FileBackend;
 #[cfg(any(target_os = "linux", target_os = "android", target_os = "freebsd"))]
 use rustix::fs::Advice;
 use rustix::fs::{Stat, fstat};

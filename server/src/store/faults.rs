@@ -31,7 +31,7 @@ use kvwatch_etcd::wire::etcdserverpb::{
 use kvwatch_etcd::wire::mvccpb::KeyValue;
 use kvwatch_etcd::{Etcd, KeyRange, Operation, ReadTransaction, StoreError};
 use parking_lot::Mutex;
-use redb5::{BackendError, StorageBackend};
+use redb::{BackendError, StorageBackend};
 
 use self::cached_file::CachedFile;
 use self::cached_folder::{Access, CachedFolder, Content};

@@ -20,7 +20,7 @@ mod marks;
 use std::io;
 
 use bytes::{Buf, BufMut};
-use redb5::StorageBackend;
+use redb::StorageBackend;
 
 pub(crate) use self::marks::Label;
 use self::marks::{Marks, Verdict};

@@ -158,7 +158,7 @@ mod tests {
     fn unreadable_files_need_a_new_mount() {
         let message = |error| OpenError::of(Path::new("file"), error).to_string();
         let of = |errno: Errno| io::Error::from(errno);
-        let unreadable = failed(redb5::Error::Io(of(Errno::IO)));
+        let unreadable = failed(redb::Error::Io(of(Errno::IO)));
         assert!(message(AnyError::from(unreadable)).ends_with("mount it anew"));
         assert!(message(AnyError::from(of(Errno::IO))).ends_with("mount it anew"));
         assert!(!message(AnyError::from(of(Errno::ACCESS))).contains("mount"));

@@ -19,7 +19,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use kvwatch::Revision;
 use kvwatch_etcd::StoreError;
-use redb5::{ReadableTable, ReadableTableMetadata, StorageBackend};
+use redb::{ReadableTable, ReadableTableMetadata, StorageBackend};
 
 pub(crate) use self::files::Writes;
 use self::files::open_files;

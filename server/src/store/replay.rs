@@ -5,7 +5,7 @@ use std::sync::Weak;
 use bytes::Bytes;
 use kvwatch::{Change, PrevValue, Replay, ReplayError, ReplayRequest, Replayed, Revision};
 use kvwatch_etcd::StoreError;
-use redb5::{ReadTransaction, ReadableTable};
+use redb::{ReadTransaction, ReadableTable};
 
 use super::current::CurrentDatabase;
 use super::tables::versions::{Version, Versions};

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use kvwatch::Revision;
 use kvwatch_etcd::{KeyRange, StoreError};
-use redb5::{ReadableTable, ReadableTableMetadata};
+use redb::{ReadableTable, ReadableTableMetadata};
 
 use super::data_file::DataFile;
 use super::disk::untouched::Untouched;

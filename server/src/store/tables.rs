@@ -12,7 +12,7 @@ use bytes::Bytes;
 use kvwatch::Revision;
 use kvwatch_etcd::wire::mvccpb::KeyValue;
 use kvwatch_etcd::{KeyVisitor, RecordVisitor, StoreError, record};
-use redb5::{ReadableTable, ReadableTableMetadata, TableDefinition, WriteTransaction};
+use redb::{ReadableTable, ReadableTableMetadata, TableDefinition, WriteTransaction};
 
 use super::format;
 use crate::error::AnyError;
@@ -59,9 +59,9 @@ pub(crate) type VersionKey = (&'static [u8], Revision);
 pub(crate) const CHECKSUM: usize = 4;
 
 /// An error of redb.
-pub(crate) fn failed(error: impl Into<redb5::Error>) -> StoreError {
+pub(crate) fn failed(error: impl Into<redb::Error>) -> StoreError {
     match error.into() {
-        redb5::Error::Corrupted(reason) => StoreError::damaged(reason),
+        redb::Error::Corrupted(reason) => StoreError::damaged(reason),
         error => StoreError::failed(error),
     }
 }
@@ -74,11 +74,11 @@ pub(crate) fn is_final(error: &StoreError) -> bool {
     matches!(
         reason.downcast_ref(),
         Some(
-            redb5::Error::Io(_)
-                | redb5::Error::Backend(_)
-                | redb5::Error::PreviousIo
-                | redb5::Error::LockPoisoned(_)
-                | redb5::Error::DatabaseClosed
+            redb::Error::Io(_)
+                | redb::Error::Backend(_)
+                | redb::Error::PreviousIo
+                | redb::Error::LockPoisoned(_)
+                | redb::Error::DatabaseClosed
         )
     )
 }
@@ -86,7 +86,7 @@ pub(crate) fn is_final(error: &StoreError) -> bool {
 /// The error of the system behind this one, of redb or not.
 pub(crate) fn io_error(error: &AnyError) -> Option<&io::Error> {
     match error.downcast_ref() {
-        Some(redb5::Error::Io(error)) => Some(error),
+        Some(redb::Error::Io(error)) => Some(error),
         _ => error.downcast_ref(),
     }
 }
@@ -98,7 +98,7 @@ fn with_checksum(key: &[u8], revision: Revision, record: &[u8]) -> Vec<u8> {
 
 /// Writes a version of a key.
 pub(crate) fn insert_version(
-    versions: &mut redb5::Table<'_, VersionKey, &'static [u8]>,
+    versions: &mut redb::Table<'_, VersionKey, &'static [u8]>,
     key: &[u8],
     revision: Revision,
     record: &[u8],

@@ -5,7 +5,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use kvwatch_etcd::wire::etcdserverpb::kv_server::Kv as _;
 use kvwatch_etcd::wire::etcdserverpb::{CompactionRequest, RangeRequest};
 use kvwatch_etcd::{Etcd, Store as _};
-use redb5::ReadableTableMetadata;
+use redb::ReadableTableMetadata;
 use tempfile::TempDir;
 
 use super::*;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use kvwatch_etcd::StoreError;
 use parking_lot::Mutex;
-use redb5::{ReadableTableMetadata, TableHandle};
+use redb::{ReadableTableMetadata, TableHandle};
 
 use super::data_file::DataFile;
 use super::tables::{CHECKSUM, LOG, VERSIONS, failed};

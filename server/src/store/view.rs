@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kvwatch::Revision;
 use kvwatch_etcd::{KeyRange, KeyVisitor, ReadTransaction, RecordVisitor, StoreError, Visitor};
-use redb5::{ReadOnlyTable, ReadableTable};
+use redb::{ReadOnlyTable, ReadableTable};
 
 use super::data_file::DataFile;
 use super::tables::counts::{COUNTS, count_now, estimate};
@@ -20,7 +20,7 @@ use super::tables::{
 ///
 /// Most queries read the versions only, so the other tables are opened where they are needed.
 pub(crate) struct ReadView {
-    redb: redb5::ReadTransaction,
+    redb: redb::ReadTransaction,
     versions: Versions,
     revision: Revision,
     compacted: Revision,

@@ -30,7 +30,7 @@ use std::time::{Duration, Instant};
 
 use kvwatch::Publisher;
 use kvwatch_etcd::{Answer, Leases, Operation, StoreError, SystemRecords};
-use redb5::ReadTransaction;
+use redb::ReadTransaction;
 
 use self::checkpoint::close;
 use self::state::WriterState;

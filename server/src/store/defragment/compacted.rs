@@ -4,7 +4,7 @@ use std::iter;
 
 use kvwatch::Revision;
 use kvwatch_etcd::StoreError;
-use redb5::{Range, ReadOnlyTable, ReadableTable};
+use redb::{Range, ReadOnlyTable, ReadableTable};
 
 use crate::store::tables::versions::{Rows, Version, Versions};
 use crate::store::tables::{VersionKey, failed};

@@ -1,7 +1,7 @@
 //! Copying one state of a database into another one.
 
 use kvwatch_etcd::StoreError;
-use redb5::{Key, ReadTransaction, ReadableTable, Table, TableDefinition, TableHandle, Value};
+use redb::{Key, ReadTransaction, ReadableTable, Table, TableDefinition, TableHandle, Value};
 
 use super::compacted::{CompactedLog, kept_versions};
 use crate::store::data_file::DataFile;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use kvwatch::Revision;
 use kvwatch_etcd::{KeyRange, ReadTransaction, Store as _, StoreError};
-use redb5::backends::FileBackend;
+use redb::backends::FileBackend;
 
 use crate::store::Store;
 use crate::store::disk::space::{disk_usage, needed_space};

@@ -5,7 +5,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use redb5::{BackendError, StorageBackend};
+use redb::{BackendError, StorageBackend};
 
 /// A file that counts its written bytes, and whose pages beyond the end read as damaged.
 #[derive(Debug)]

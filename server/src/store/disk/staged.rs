@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
-use redb5::{BackendError, StorageBackend};
+use redb::{BackendError, StorageBackend};
 
 const PAGE: u64 = 4096;
 
@@ -304,7 +304,7 @@ impl StorageBackend for Staged {
 #[cfg(test)]
 mod tests {
     use fastrand::Rng;
-    use redb5::backends::InMemoryBackend;
+    use redb::backends::InMemoryBackend;
 
     use super::*;
 
@@ -384,7 +384,7 @@ mod tests {
     #[test]
     fn reads_the_file_as_it_is_when_locked() {
         let other = tempfile::tempfile().unwrap();
-        let file = redb5::backends::FileBackend::new(other.try_clone().unwrap());
+        let file = redb::backends::FileBackend::new(other.try_clone().unwrap());
         let staged = Staged::new(file).unwrap();
         other.set_len(PAGE).unwrap();
         let lock = || staged.try_lock_range(Bound::Unbounded, Bound::Unbounded);
@@ -399,7 +399,7 @@ mod tests {
     fn drop_unlocks_a_shared_descriptor() {
         let named = tempfile::NamedTempFile::new().unwrap();
         let locks = |file| {
-            let staged = Staged::new(redb5::backends::FileBackend::new(file)).unwrap();
+            let staged = Staged::new(redb::backends::FileBackend::new(file)).unwrap();
             staged
                 .try_lock_range(Bound::Unbounded, Bound::Unbounded)
                 .unwrap()

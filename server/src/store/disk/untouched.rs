@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use redb5::backends::InMemoryBackend;
+use redb::backends::InMemoryBackend;
 
 use super::held::HeldFiles;
 use super::staged::Staged;
@@ -64,7 +64,7 @@ mod tests {
     use std::fs;
     use std::ops::Bound;
 
-    use redb5::StorageBackend;
+    use redb::StorageBackend;
 
     use super::*;
     use crate::store::disk::DATA;

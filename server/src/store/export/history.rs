@@ -6,7 +6,7 @@
 
 use kvwatch::Revision;
 use kvwatch_etcd::StoreError;
-use redb5::{ReadOnlyTable, ReadTransaction, ReadableTable};
+use redb::{ReadOnlyTable, ReadTransaction, ReadableTable};
 
 use super::batch::Batch;
 use super::survey::{Older, Positions, Survey};

@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use kvwatch_etcd::{StoreError, SystemRecords};
 use prost::Message;
-use redb5::{ReadTransaction, ReadableTable};
+use redb::{ReadTransaction, ReadableTable};
 
 use super::history::History;
 use super::leases::Lease;

@@ -4,7 +4,7 @@ use std::iter::Peekable;
 
 use kvwatch::Revision;
 use kvwatch_etcd::StoreError;
-use redb5::{ReadOnlyTable, ReadableTable};
+use redb::{ReadOnlyTable, ReadableTable};
 
 use super::version::{NAME_BYTES, value_bytes};
 use crate::bolt::Extent;
@@ -119,7 +119,7 @@ impl Survey {
 
 /// Skips the positions up to that of a version, and returns it if there is one.
 fn advance_to(
-    positions: &mut Peekable<redb5::Range<'_, VersionKey, u32>>,
+    positions: &mut Peekable<redb::Range<'_, VersionKey, u32>>,
     version: (&[u8], Revision),
 ) -> Result<Option<u32>, StoreError> {
     while let Some(row) =

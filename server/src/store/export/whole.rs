@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 
 use kvwatch::Revision;
 use kvwatch_etcd::StoreError;
-use redb5::ReadTransaction;
+use redb::ReadTransaction;
 use sha2::{Digest, Sha256};
 
 use super::history::History;

@@ -4,7 +4,7 @@ use std::thread;
 use std::time::Duration;
 
 use kvwatch_etcd::{Operation, Store as _, StoreError};
-use redb5::ReadableTableMetadata;
+use redb::ReadableTableMetadata;
 
 use super::{Access, BLOCK, MemoryDisk, get, open, put};
 use crate::store::disk::space::{disk_usage, needed_space};

@@ -14,7 +14,7 @@
 use std::io;
 
 use bytes::{Buf, BufMut};
-use redb5::StorageBackend;
+use redb::StorageBackend;
 
 use crate::store::format;
 

@@ -13,7 +13,7 @@ use std::ops::Bound;
 use std::path::Path;
 
 use kvwatch_etcd::StoreError;
-use redb5::StorageBackend;
+use redb::StorageBackend;
 
 use super::known_format::require_known_format;
 use crate::error::catch;
@@ -163,7 +163,7 @@ fn is_unfinished(file: &impl StorageBackend) -> io::Result<bool> {
 #[cfg(test)]
 mod tests {
     use kvwatch_etcd::Store as _;
-    use redb5::backends::FileBackend;
+    use redb::backends::FileBackend;
 
     use super::*;
     use crate::store::disk::Folder;

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use kvwatch_etcd::StoreError;
-use redb5::{ReadableTable, TableError};
+use redb::{ReadableTable, TableError};
 
 use crate::error::catch;
 use crate::store::data_file::DataFile;
@@ -63,7 +63,7 @@ mod tests {
     use std::fs;
 
     use kvwatch_etcd::Store as _;
-    use redb5::Database;
+    use redb::Database;
     use tempfile::TempDir;
 
     use super::*;

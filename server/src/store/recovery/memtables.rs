@@ -2,7 +2,7 @@
 
 use kvwatch::Revision;
 use kvwatch_etcd::StoreError;
-use redb5::{ReadableTable, TableDefinition, TableError};
+use redb::{ReadableTable, TableDefinition, TableError};
 
 use crate::store::data_file::DataFile;
 use crate::store::tables::{VERSIONS, failed, lower_format};

@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use kvwatch::Revision;
 use kvwatch_etcd::{End, KeyRange, StoreError};
-use redb5::{ReadableTable, Table, TableDefinition};
+use redb::{ReadableTable, Table, TableDefinition};
 
 use super::failed;
 use super::scan::{count_alive, scan};
@@ -172,8 +172,8 @@ fn key_after(
 
 #[cfg(test)]
 mod tests {
-    use redb5::backends::InMemoryBackend;
-    use redb5::{Database, ReadableTableMetadata};
+    use redb::backends::InMemoryBackend;
+    use redb::{Database, ReadableTableMetadata};
 
     use super::*;
     use crate::store::tables::{VERSIONS, insert_version};

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kvwatch::Revision;
 use kvwatch_etcd::{End, KeyRange, StoreError};
 use parking_lot::Mutex;
-use redb5::ReadableTable;
+use redb::ReadableTable;
 
 use super::failed;
 use super::versions::Versions;

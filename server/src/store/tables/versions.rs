@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use kvwatch::Revision;
 use kvwatch_etcd::StoreError;
-use redb5::{AccessGuard, Range, ReadOnlyTable, ReadTransaction, ReadableTable};
+use redb::{AccessGuard, Range, ReadOnlyTable, ReadTransaction, ReadableTable};
 
 use super::{CHECKSUM, VERSIONS, VersionKey, failed, verified};
 

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use kvwatch::Revision;
 use kvwatch_etcd::StoreError;
-use redb5::{ReadableTable, Table, WriteTransaction};
+use redb::{ReadableTable, Table, WriteTransaction};
 use smallvec::SmallVec;
 
 use crate::error::catch;
@@ -309,8 +309,8 @@ fn remove_versions(
 
 #[cfg(test)]
 mod tests {
-    use redb5::backends::InMemoryBackend;
-    use redb5::{Database, ReadableTableMetadata};
+    use redb::backends::InMemoryBackend;
+    use redb::{Database, ReadableTableMetadata};
 
     use super::*;
     use crate::store::tables::insert_version;

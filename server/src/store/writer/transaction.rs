@@ -9,7 +9,7 @@ use kvwatch_etcd::{
     Answer, KeyRange, KeyVisitor, Leases, Operation, ReadTransaction, RecordVisitor, StoreError,
     SystemRecords, Visitor, WriteTransaction, record,
 };
-use redb5::{ReadableTable, Table, WriteTransaction as RedbTransaction};
+use redb::{ReadableTable, Table, WriteTransaction as RedbTransaction};
 
 use crate::store::disk::space::SpaceCheck;
 use crate::store::format;
