@@ -199,7 +199,7 @@ impl<'a> Transaction<'a> {
     #[must_use]
     pub fn bookmark(&self) -> Bookmark {
         let first = self.iter().next().expect("a transaction is never empty");
-        first.bookmark()
+        first.transaction_bookmark()
     }
 
     /// Iterates over the events in order. There is at least one.

@@ -149,7 +149,7 @@ impl Event {
     /// # let mut watcher = hub.watch(Selector::all())?;
     /// publisher.publish_transaction([Change::put("a", "1"), Change::put("b", "1")])?;
     /// let first = watcher.recv()?;
-    /// assert_eq!(first.bookmark().revision, 1); // It already covers `b`.
+    /// assert_eq!(first.transaction_bookmark().revision, 1); // It already covers `b`.
     ///
     /// let safe = watcher.bookmark();
     /// let mut resumed = hub.watch_with(Selector::all(), WatchOptions::new().after(safe))?;
@@ -157,8 +157,8 @@ impl Event {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     #[must_use]
-    pub fn bookmark(&self) -> Bookmark {
-        self.as_ref().bookmark()
+    pub fn transaction_bookmark(&self) -> Bookmark {
+        self.as_ref().transaction_bookmark()
     }
 
     /// Whether this is a put or a delete.
@@ -298,9 +298,9 @@ impl<'a> EventRef<'a> {
         self.record.revision
     }
 
-    /// The position after this event's *whole* transaction. **Do not save it after each event:** see [`Event::bookmark`].
+    /// The position after this event's *whole* transaction. **Do not save it after each event:** see [`Event::transaction_bookmark`].
     #[must_use]
-    pub fn bookmark(&self) -> Bookmark {
+    pub fn transaction_bookmark(&self) -> Bookmark {
         Bookmark {
             epoch: self.records.epoch(),
             revision: self.record.revision,

@@ -16,7 +16,7 @@ pub(super) struct Partial {
 impl Partial {
     /// The part that ends with this event, which was received after those of `before`.
     pub(super) fn after(before: Option<Self>, event: &Event) -> Self {
-        let revision = event.bookmark();
+        let revision = event.transaction_bookmark();
         let before = before.filter(|before| before.revision == revision);
         let (events, keys) = before.map_or((0, 0xcbf2_9ce4_8422_2325), |it| (it.events, it.keys));
         let add = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
