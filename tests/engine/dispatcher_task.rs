@@ -14,7 +14,7 @@ async fn reliable_every_event_arrives_when_the_dispatcher_is_a_task<Rt: Runtime>
     const EVENTS: u64 = 20_000;
     for inline in [true, false] {
         let builder = Builder::new().inline_dispatch(inline).ingress_capacity(64);
-        let (publisher, hub, dispatcher) = builder.build().unwrap();
+        let (mut publisher, hub, dispatcher) = builder.build().unwrap();
         let dispatching = Rt::spawn(dispatcher.run_async());
         let mut watcher = hub.watch(Selector::all()).unwrap();
         let publishing = Rt::spawn(async move {

@@ -228,7 +228,7 @@ fn reliable_refused_revisions_are_told_when_the_store_goes_on_without_them() {
 #[test]
 fn reliable_a_jump_does_not_heal_what_a_cancelled_publish_left_out() {
     for revision in [2, 3, 9] {
-        let (publisher, hub, _dispatcher) = inline_engine(Builder::new());
+        let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new());
         let mut watcher = hub.watch(Selector::all()).unwrap();
         drop(publisher.publish_transactions_async([(1, [put("a")])]));
         publisher.resync(revision, [put("b")]).unwrap();
@@ -242,7 +242,7 @@ fn reliable_a_jump_does_not_heal_what_a_cancelled_publish_left_out() {
 
 #[test]
 fn ordered_a_jump_does_not_go_back_to_a_cancelled_publish_whose_revision_was_used() {
-    let (publisher, hub, _dispatcher) = inline_engine(Builder::new());
+    let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new());
     let mut watcher = hub.watch(Selector::all()).unwrap();
     drop(publisher.publish_transactions_async([(1, [put("a")])]));
     for _ in 0..3 {
@@ -292,7 +292,7 @@ fn reliable_cancelled_revisions_are_told_when_later_ones_are_dropped() {
 
 #[test]
 fn reliable_revisions_are_told_when_their_publish_is_dropped_before_it_begins() {
-    let (publisher, hub, _dispatcher) = inline_engine(Builder::new());
+    let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new());
     let mut watcher = hub.watch("k").unwrap();
     let entry = |revision| [(revision, [put("k")])];
     drop(publisher.publish_transactions_async(entry(1)));
@@ -313,7 +313,7 @@ fn reliable_revisions_are_told_when_their_publish_is_dropped_before_it_begins() 
 
 #[test]
 fn reliable_revisions_are_told_when_their_publish_is_dropped_by_a_panic() {
-    let (publisher, hub, _dispatcher) = inline_engine(Builder::new());
+    let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new());
     let mut watcher = hub.watch("k").unwrap();
     let panicked = catch_unwind(AssertUnwindSafe(|| {
         let _pending = publisher.publish_transactions_async([(1, [put("k")])]);
@@ -516,7 +516,7 @@ fn resumable_bookmark_is_refused_by_another_life_of_the_store() {
     );
     let event = watcher.try_recv().unwrap();
     assert_eq!(
-        event.bookmark(),
+        event.transaction_bookmark(),
         Bookmark {
             epoch: 7,
             revision: 1
@@ -529,7 +529,7 @@ fn resumable_bookmark_is_refused_by_another_life_of_the_store() {
     );
     watcher.try_recv().unwrap();
     let bookmark = watcher.bookmark();
-    assert_eq!(bookmark, event.bookmark());
+    assert_eq!(bookmark, event.transaction_bookmark());
     let mut resumed = hub
         .watch_with("a", WatchOptions::new().after(bookmark))
         .unwrap();

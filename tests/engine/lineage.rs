@@ -101,7 +101,9 @@ fn reliable_event_ids_of_a_lost_future_are_refused() {
     let mut watcher = hub.watch("k").unwrap();
     publish(&mut publisher, 9);
     // As a server-sent event has it.
-    let ids = watcher.try_iter().map(|event| event.unwrap().bookmark());
+    let ids = watcher
+        .try_iter()
+        .map(|event| event.unwrap().transaction_bookmark());
     let ids: Vec<_> = ids.map(|id| id.to_string()).collect();
 
     // Twice, with new commits in between: revision 4 is a new one then.

@@ -126,7 +126,7 @@ fn refusals_say_which_input_is_valid() {
 
 #[test]
 fn closed_errors_name_the_reason() {
-    let (publisher, hub) = Builder::new().spawn().unwrap();
+    let (mut publisher, hub) = Builder::new().spawn().unwrap();
     publisher.close(HANG).unwrap();
     let refused = hub.watch("k").unwrap_err().to_string();
     assert!(refused.ends_with("the engine has ended: the publisher was shut down"));

@@ -11,7 +11,7 @@ use kvwatch::{
 use kvwatch_tests::{HANG, in_time, put, ready_revisions};
 
 /// The revisions received until the publisher has shut down, lags as their last ones.
-fn received(publisher: Publisher, watcher: &mut Watcher) -> Vec<Revision> {
+fn received(mut publisher: Publisher, watcher: &mut Watcher) -> Vec<Revision> {
     publisher.close(HANG).unwrap();
     let revision = |item: Result<kvwatch::Event, RecvError>| match item {
         Ok(event) => event.revision(),
@@ -264,7 +264,7 @@ fn mirror_options_are_refused_or_work_at_their_limits() {
 #[test]
 fn mirror_snapshot_is_accepted_at_the_largest_revision() {
     let read = |_| Ok::<_, std::convert::Infallible>(Snapshot::at(MAX_REVISION));
-    let (publisher, hub) = Builder::new().spawn().unwrap();
+    let (mut publisher, hub) = Builder::new().spawn().unwrap();
     let (mirror, mut driver) = Mirror::watch(&hub, Selector::all(), read).unwrap();
     publisher.close(HANG).unwrap();
     driver.run().unwrap();

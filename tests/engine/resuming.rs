@@ -414,7 +414,7 @@ fn a_watcher_goes_live_with_its_last_step() {
 
 #[test]
 fn clean_shutdown_waits_briefly_for_an_unavailable_log() {
-    let (publisher, hub, log) = start(narrow(), 1_000);
+    let (mut publisher, hub, log) = start(narrow(), 1_000);
     log.is_unavailable.store(true, SeqCst);
     let [mut early, mut late] = ["001", "002"].map(|key| resume(&hub, key));
     publisher.close(HANG).unwrap();

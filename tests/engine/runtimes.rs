@@ -317,7 +317,7 @@ pub(super) async fn bookmarkable_flush_returns_when_everything_is_dispatched<Rt:
 #[test]
 fn reliable_each_stream_receives_everything_when_tokio_and_async_std_share_a_hub() {
     in_time(|| {
-        let (publisher, hub) = Builder::new().spawn().unwrap();
+        let (mut publisher, hub) = Builder::new().spawn().unwrap();
         let mut for_tokio = kvwatch::tokio::WatchStream::new(hub.watch("k").unwrap());
         let mut for_async_std = kvwatch::async_std::WatchStream::new(hub.watch("k").unwrap());
         let in_tokio = thread::spawn(|| {

@@ -2,19 +2,18 @@
 //! watchers share their thread.
 
 use std::cell::RefCell;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use futures::executor::LocalPool;
 use futures::future::BoxFuture;
-use futures::stream::{FusedStream, Stream};
+use futures::stream::Stream;
 use futures::task::LocalSpawnExt;
 use futures::{FutureExt, StreamExt};
 use kvwatch::{
-    Builder, Change, Dispatcher, EndReason, Entries, Event, Lossy, Permit, PublishError,
-    PublishErrorKind, Publisher, RecvError, ReserveError, Revision, WaitError, WatchOptions,
+    Builder, Dispatcher, EndReason, Lossy, PublishError, PublishErrorKind, RecvError, WatchOptions,
     Watcher,
 };
 use kvwatch_tests::runtimes::{self, AsyncRuntime, Direct, InTask, Runtime};

@@ -211,7 +211,7 @@ macro_rules! short_timeouts {
             const EVENTS: u64 = 10_000;
             in_time(|| {
                 <$world>::block_on(Box::pin(async {
-                    let (publisher, hub) = Builder::new().spawn().unwrap();
+                    let (mut publisher, hub) = Builder::new().spawn().unwrap();
                     let watcher = hub.watch(Selector::all()).unwrap();
                     let mut stream = kvwatch::$face::WatchStream::new(watcher);
                     let publishing = <$world>::spawn(async move {
@@ -266,7 +266,7 @@ short_timeouts!(
 fn reliable_nothing_is_lost_when_a_receive_is_selected_against_a_ticker() {
     in_time(|| {
         TokioMulti::block_on(Box::pin(async {
-            let (publisher, hub) = Builder::new().spawn().unwrap();
+            let (mut publisher, hub) = Builder::new().spawn().unwrap();
             let mut stream = WatchStream::new(hub.watch("k").unwrap());
             let publishing = tokio::spawn(async move {
                 for _ in 0..10_000 {

@@ -83,7 +83,7 @@ fn bounded_publishing_goes_on_until_the_ingress_is_full_when_a_waker_blocks() {
 #[test]
 fn clean_shutdown_returns_in_time_and_goes_on_when_a_waker_blocks() {
     for inline in [true, false] {
-        let (publisher, hub) = Builder::new().inline_dispatch(inline).spawn().unwrap();
+        let (mut publisher, hub) = Builder::new().inline_dispatch(inline).spawn().unwrap();
         let [mut stuck, mut other] = [(); 2].map(|()| hub.watch("k").unwrap());
         let blocking = Arc::new(Blocking::default());
         wait_with(&mut stuck, &Waker::from(Arc::clone(&blocking)));

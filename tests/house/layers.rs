@@ -35,7 +35,7 @@ pub(crate) const PACKAGES: &[(&str, Layers)] = &[
         &[
             "tokio async_std flume tower metrics watching work_queue guide",
             "source stream subscription",
-            "async_publisher decoded latest mirror progress timed",
+            "decoded latest mirror progress timed",
             "receives",
             "backoff lock_file poll_budget thread_waker",
         ],

@@ -343,7 +343,7 @@ impl Round {
         writers.into_iter().for_each(join_in_time);
         done.store(true, Ordering::SeqCst);
         let store = Arc::into_inner(store).expect("the writers are gone");
-        let store = store.into_inner().expect("no writer panicked");
+        let mut store = store.into_inner().expect("no writer panicked");
         store.publisher.close(HANG).expect("it ends");
         watchers.into_iter().for_each(join_in_time);
         let traces = Arc::into_inner(traces).expect("the watchers are gone");

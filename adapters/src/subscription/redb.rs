@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ::redb::{Database, Error, ReadableDatabase, TableDefinition, TableError, WriteTransaction};
+use ::redb::{
+    Database, Error, ReadableDatabase, ReadableTable, TableDefinition, TableError, WriteTransaction,
+};
 
 use super::Positions;
 use crate::Bookmark;
@@ -52,7 +54,7 @@ impl RedbPositions {
             return Err(Error::PreviousIo);
         }
         access(&self.database).inspect_err(|error| {
-            if let Error::Io(_) | Error::PreviousIo = error {
+            if let Error::Io(_) | Error::Backend(_) | Error::PreviousIo = error {
                 self.has_failed.store(true, Relaxed);
             }
         })

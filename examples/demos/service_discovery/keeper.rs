@@ -26,7 +26,7 @@ pub(crate) async fn delete_silent(catalogue: Catalogue, silence: Duration) -> Re
             heartbeats.insert(name(key)?, Instant::now());
         }
         let options = WatchOptions::new().start_revision(revision + 1);
-        let watcher = catalogue.hub.watch_with(Catalogue::entries(), options)?;
+        let mut watcher = catalogue.hub.watch_with(Catalogue::entries(), options)?;
         loop {
             let oldest = oldest_heartbeat(&heartbeats);
             let event = async { Outcome::Event(watcher.recv_async().await) };

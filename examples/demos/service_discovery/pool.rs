@@ -76,7 +76,7 @@ impl Pool {
                 self.connect(key, value).await?;
             }
             let options = WatchOptions::new().start_revision(revision + 1);
-            let watcher = catalogue.hub.watch_with(Catalogue::entries(), options)?;
+            let mut watcher = catalogue.hub.watch_with(Catalogue::entries(), options)?;
             loop {
                 match watcher.recv_async().await {
                     Ok(event) => match event.value() {

@@ -96,7 +96,10 @@ fn watchers_outlast_restarts_behind_a_relay() {
         server.restart(store.feed().public());
         let revision = store.put("a", "1");
         let bookmark = store.hub.bookmark();
-        assert_eq!(watcher.recv_timeout(HANG).unwrap().bookmark(), bookmark);
+        assert_eq!(
+            watcher.recv_timeout(HANG).unwrap().transaction_bookmark(),
+            bookmark
+        );
         assert_eq!(watcher.bookmark(), bookmark);
         assert_eq!(
             mirror.wait_for(revision, HANG).unwrap().bookmark(),
@@ -217,7 +220,7 @@ fn subscription_resumes_in_a_new_client() {
     let mut jobs = subscribe(client.hub());
     store.put("job", "1");
     store.put("job", "2");
-    let position = jobs.recv_timeout(HANG).unwrap().bookmark();
+    let position = jobs.recv_timeout(HANG).unwrap().transaction_bookmark();
     jobs.ack().unwrap();
     drop((jobs, client));
     store.put("job", "3");

@@ -166,7 +166,7 @@ fn a_start_repairs_dropped_and_emptied_tables() {
         // A missing table in a trigger does not make SQLite load the schema again, but any read does.
         number(&writer, "SELECT count(*) FROM t");
         writer.execute(UPDATE, []).unwrap();
-        before = watcher.recv_timeout(HANG).unwrap().bookmark();
+        before = watcher.recv_timeout(HANG).unwrap().transaction_bookmark();
     }
 }
 

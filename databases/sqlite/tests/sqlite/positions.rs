@@ -106,7 +106,7 @@ fn refuses_positions_that_a_restore_has_undone() {
         let (mut writer, mut watcher) = (database.connect(), hub.watch(table("t")).unwrap());
         let mut update = |writer: &Connection| {
             writer.execute(UPDATE, []).unwrap();
-            watcher.recv_timeout(HANG).unwrap().bookmark()
+            watcher.recv_timeout(HANG).unwrap().transaction_bookmark()
         };
         let kept = update(&writer);
         copy(&writer, &mut backup.connect());
@@ -237,7 +237,7 @@ fn trimming_writers_spoil_no_position() {
     let (hub, _driver) = watched.table("t").unwrap().spawn().unwrap();
     let (writer, mut watcher) = (database.connect(), hub.watch(table("t")).unwrap());
     writer.execute(UPDATE, []).unwrap();
-    let position = watcher.recv_timeout(HANG).unwrap().bookmark();
+    let position = watcher.recv_timeout(HANG).unwrap().transaction_bookmark();
     writer.busy_timeout(Duration::ZERO).unwrap();
     let trim = move |context: AuthContext<'_>| {
         if let AuthAction::Read {

@@ -124,7 +124,7 @@ fn refuses_bookmarks_whose_ends_are_gone() {
         let (mut writer, mut watcher) = (database.connect(), hub.watch(table("t")).unwrap());
         let mut receive = |writer: &Connection, id| {
             insert(writer, id..=id);
-            watcher.recv_timeout(HANG).unwrap().bookmark()
+            watcher.recv_timeout(HANG).unwrap().transaction_bookmark()
         };
         let first = receive(&writer, 1);
         receive(&writer, 2);

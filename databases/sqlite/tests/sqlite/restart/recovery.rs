@@ -24,7 +24,10 @@ impl Followed {
 
     fn receive(&mut self, id: i64) -> Bookmark {
         insert(&self.writer, id..=id);
-        self.watcher.recv_timeout(HANG).unwrap().bookmark()
+        self.watcher
+            .recv_timeout(HANG)
+            .unwrap()
+            .transaction_bookmark()
     }
 
     fn back_up(&self) -> Connection {
