@@ -99,7 +99,7 @@ endif
 .PHONY: test
 test: ## the tests that need only Rust, a C compiler and python3
 	$(RUN_FIRST) $(FIRST_TESTS:%=--test %) \
-	  -- --skip $(WITH_PROMTOOL) --skip ::postgres:: $(WITHOUT_SCRIPT)
+	  -- --skip $(WITH_PROMTOOL) --skip postgres:: $(WITHOUT_SCRIPT)
 	@echo 'Passed. Left out: etcd, the server, PostgreSQL, Prometheus, JavaScript, Python, Chromium, unit and doc tests, examples,'
 	@echo 'old data of the libraries, long random histories, limits on memory and files, and the models. `make test-all` runs them.'
 
@@ -111,7 +111,7 @@ test-workspace: packages python rust-client
 	$(RUN_ALL)
 
 .PHONY: suite
-suite: $(if $(filter etcd% sources,$(S)),packages python rust-client) ## one Rust suite of tests/ (S=engine T=pattern)
+suite: $(if $(filter etcd% sources,$(S)),packages python rust-client) ## one Rust suite (S=engine T=pattern)
 	@test -n "$(S)" || { echo "name the suite: make suite S=engine"; exit 1; }
 	$(if $(filter $(S),$(FIRST_TESTS)),$(RUN_FIRST),$(RUN_ALL)) --test $(S) -- $(T) --skip $(WITH_PROMTOOL)
 
@@ -119,7 +119,7 @@ suite: $(if $(filter etcd% sources,$(S)),packages python rust-client) ## one Rus
 .PHONY: test-rest
 test-rest: packages python rust-client
 	KVWATCH_TESTED='$(FIRST_TESTS)' $(RUN_ALL)
-	$(RUN_ALL) $(FIRST_TESTS:%=--test %) -- $(WITH_PROMTOOL) ::postgres::
+	$(RUN_ALL) $(FIRST_TESTS:%=--test %) -- $(WITH_PROMTOOL) postgres::
 
 MODELS := $(CARGO) test $(LIMITED) -p kvwatch-core --lib $(MODELS_FLAGS)
 

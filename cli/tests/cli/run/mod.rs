@@ -1,0 +1,8 @@
+//! `kvwatch run`.
+
+mod batches;
+mod commands;
+mod dead_letters;
+mod incremental;
+mod once;
+mod probe;
