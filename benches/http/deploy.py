@@ -71,7 +71,7 @@ def deploy(options: argparse.Namespace, cluster: Cluster, directory: Path) -> No
         nginx = Nginx(directory, balancer(instances))
         stack.callback(nginx.kill)
         url = nginx.url()
-        maps = stack.enter_context(Maps(directory, are_eager=False))
+        maps = stack.enter_context(Maps(are_eager=False))
         tabs = [maps.open(url, token(sub=str(user), team=user % TEAMS)) for user in range(options.maps)]
         loaded = maps.traffic()
         cpu = -sum(instance.cpu() for instance in instances)
@@ -97,7 +97,7 @@ def measure_sync(name: str, kvwatch: str, source: str, directory: Path) -> None:
         stack.callback(instance.kill)
         nginx = Nginx(directory, balancer([instance]))
         stack.callback(nginx.kill)
-        maps = stack.enter_context(Maps(directory, are_eager=False))
+        maps = stack.enter_context(Maps(are_eager=False))
         tab = maps.open(nginx.url(), token(sub="0", team=0))
         loaded = maps.traffic()
         times = []

@@ -107,7 +107,7 @@ class Serve(Consumer):
             module = self.command.directory / "module.mjs"
             with urllib.request.urlopen(f"{url}/v1/kvwatch.js", timeout=10) as response:
                 module.write_bytes(response.read())
-            self.maps = self.stack.enter_context(Maps(self.command.directory, are_eager=False, module=module))
+            self.maps = self.stack.enter_context(Maps(are_eager=False, module=module))
             self.tabs = [self.maps.start(url, token(sub=str(user))) for user in range(USERS)]
 
     def _is_listening(self) -> bool:

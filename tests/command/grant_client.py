@@ -241,7 +241,7 @@ class Client:
     def apply(self) -> None:
         assert not self.lacks_window(), "a window resumes without its start"
         changes, parts = self.take_parts()
-        assert changes or self.test.is_released, "an empty transaction"
+        assert changes, "an empty transaction"
         if self.rows is None:
             assert self.is_forger, "changes before the state"
             self.rows = self.find_origin(changes, parts)
@@ -249,7 +249,7 @@ class Client:
             key, old = part["key"], self.rows.get(part["key"])
             # A forger cannot know whether its rows had the column of a migration.
             is_new = changes[key] != old or part["value"] != self.texts.get(key, None if self.test.is_migrated else part["value"])
-            assert is_new or (old and self.test.is_released), f"an event changes nothing: {part}"
+            assert is_new, f"an event changes nothing: {part}"
             assert ("prev" in part) == self.request.prev, f"`prev` is not as requested: {part}"
             assert "prev" not in part or self.test.parse(part["prev"]) == old, f"`prev` is not {old}: {part}"
             self.texts[key] = part["value"]

@@ -352,9 +352,7 @@ class RuleSet:
             name.key = key if key or name.needs_key() else None
 
     def _draw_columns(self, numbers: Random, name: Name) -> None:
-        # A released command takes each loose link for a membership.
-        memberships = self.loose_links() if self.is_simple else self.memberships()
-        granting = [field for rule in memberships if rule.source == name.name for field in rule.fields]
+        granting = [field for rule in self.memberships() if rule.source == name.name for field in rule.fields]
         others = numbers.sample([*SCALARS, *LISTS, "tag", "tag"], numbers.randint(1, 4))
         name.columns = list(dict.fromkeys(name.key_columns() + granting + others))
 

@@ -4,7 +4,7 @@ import { subscribe } from "node:diagnostics_channel";
 import { createInterface } from "node:readline";
 import { setImmediate } from "node:timers/promises";
 
-const [current, released] = await Promise.all(process.argv.slice(2, 4).map((url) => import(url)));
+const { LiveMap } = await import(process.argv[2]);
 const SYNC_TIMEOUT = 50_000;
 const tabs = [];
 const sockets = [];
@@ -31,12 +31,12 @@ class Tab {
   connections = new Set();
   counts = { states: 0, posts: 0 };
 
-  constructor({ url, isReleased, records, mayLogIn, ...options }) {
+  constructor({ url, records, mayLogIn, ...options }) {
     Object.assign(this, { url, records, token: options.token });
     if (mayLogIn) {
       options.token = () => this.token;
     }
-    this.map = new (isReleased ? released : current).LiveMap(`http://127.0.0.1/${tabs.length}`, options);
+    this.map = new LiveMap(`http://127.0.0.1/${tabs.length}`, options);
     this.map.addEventListener("change", ({ detail }) => {
       changedAt = Date.now();
       this.counts.states += detail.type === "state";
@@ -54,9 +54,7 @@ class Tab {
       connection.abort();
     });
     this.counts.posts += init.method === "POST";
-    // An old server ignores the parameters that start with `_`.
-    const query = this.isServerOld ? search.replace(/&_[^&]*/g, "") : search;
-    return fetch(`${this.url}/v1/watch${query}`, { ...init, signal: init.signal.aborted ? init.signal : connection.signal });
+    return fetch(`${this.url}/v1/watch${search}`, { ...init, signal: init.signal.aborted ? init.signal : connection.signal });
   }
 
   record(type, details) {
@@ -70,9 +68,9 @@ class Tab {
     this.token = token;
   }
 
-  move(url, isServerOld) {
+  move(url) {
     this.record("move");
-    Object.assign(this, { url, isServerOld });
+    this.url = url;
     this.connections.forEach((connection) => connection.abort());
   }
 

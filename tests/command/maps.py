@@ -1,10 +1,9 @@
-"""Real LiveMaps in one Node process, of the checkout's module or of the released one."""
+"""Real LiveMaps in one Node process."""
 
 import json
 import select
 import shutil
 import subprocess
-import tarfile
 import unittest
 from pathlib import Path
 from typing import Any, Self
@@ -12,7 +11,6 @@ from typing import Any, Self
 from processes import LIMIT, eventually
 
 HERE = Path(__file__).resolve().parent
-RELEASE = "6f0d603b"
 MODULE = HERE.parents[1] / "http/js/kvwatch.js"
 
 
@@ -23,16 +21,10 @@ class MapError(Exception):
 class Maps:
     """Runs within a `with` block. Eager maps retry without their usual delay."""
 
-    def __init__(self, directory: Path, are_eager: bool = True, module: Path = MODULE) -> None:
+    def __init__(self, are_eager: bool = True, module: Path = MODULE) -> None:
         if not shutil.which("node"):
             raise unittest.SkipTest("needs Node 20 or newer")  # In CI, `make js` fails without it.
-        released = directory / "released.mjs"
-        with tarfile.open(HERE.parent / "formats/samples" / RELEASE / "data.tar.gz") as archive:
-            file = archive.extractfile(f"{RELEASE}/http/kvwatch.js")
-            assert file
-            released.write_bytes(file.read())
-        modules = [module.as_uri(), released.as_uri()]
-        line = ["node", str(HERE / "maps.mjs"), *modules, *(["--eager"] if are_eager else [])]
+        line = ["node", str(HERE / "maps.mjs"), module.as_uri(), *(["--eager"] if are_eager else [])]
         self.process = subprocess.Popen(line, stdin=subprocess.PIPE, stdout=subprocess.PIPE, encoding="utf-8")
 
     def __enter__(self) -> Self:
@@ -51,9 +43,9 @@ class Maps:
             raise MapError(response["error"])
         return response.get("result")
 
-    def open(self, url: str, token: str | None, is_released: bool = False, **options: object) -> "Tab":
+    def open(self, url: str, token: str | None, **options: object) -> "Tab":
         """Returns once the map has its first state. With `records=True`, the tab keeps its `history` and its `journal`."""
-        return Tab(self, self.call(None, "open", {"url": url, "token": token, "isReleased": is_released, **options}))
+        return Tab(self, self.call(None, "open", {"url": url, "token": token, **options}))
 
     def start(self, url: str, token: str) -> "Tab":
         """Like `open`, but returns at once."""

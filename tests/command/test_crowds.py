@@ -188,7 +188,7 @@ class RestartTest(BehindNginx):
         instances = [self.instance(flags, port=port) for port in ports]
         url = self.balance(*instances)
         self.commit(*[f"INSERT INTO projects VALUES({id}, 'planned')" for id in range(20)])
-        maps = self.enterContext(Maps(self.directory))
+        maps = self.enterContext(Maps())
         tabs = [maps.open(url, None) for _ in range(crowd)]
         # All maps have one address, so nginx sends them to one instance. Each restart must move them.
         for nth in sorted(range(2), key=lambda nth: -self.visitors(instances[nth])):
@@ -211,7 +211,7 @@ class RestartTest(BehindNginx):
 
     def test_maps_leave_a_killed_frozen_instance(self):
         instances = [self.instance(), self.instance()]
-        tab = self.enterContext(Maps(self.directory)).open(self.balance(*instances), None)
+        tab = self.enterContext(Maps()).open(self.balance(*instances), None)
         spare, chosen = sorted(instances, key=self.visitors)
         chosen.process.send_signal(signal.SIGSTOP)
         os.waitpid(chosen.process.pid, os.WUNTRACED)
@@ -233,7 +233,7 @@ class LostDatabaseTest(BehindNginx, teams.PostgresTeams):
             self.addCleanup(link.stop)
             flags = self.flags(f"{RULES} --stale-after 2s")[1:]
             links[self.serve(f"postgres://postgres@{link.address}/postgres", *flags)] = link
-        tab = self.enterContext(Maps(self.directory)).open(self.balance(*links), None)
+        tab = self.enterContext(Maps()).open(self.balance(*links), None)
         spare, chosen = sorted(links, key=self.visitors)
         links[chosen].cut()
         self.commit("UPDATE projects SET tag = 'launched' WHERE id = 1", "DELETE FROM projects WHERE id = 2")

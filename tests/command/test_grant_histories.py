@@ -1,8 +1,6 @@
 """Random rules and random histories. Each event that a user gets must fit what SQL grants at that transaction.
 
 HISTORIES=n runs more histories on each database. Five of them share a rule set, a server and its rows, and SEED=n chooses the first rule set.
-RELEASED=1 judges a command from before `--rules`: it has only simple rules, takes each parent for a membership, and passes on writes that change nothing.
-It gets no windows or visitors.
 """
 
 import collections
@@ -50,8 +48,6 @@ def migrations(table, create_copy):
 
 class Histories:
     """Drives the clients. A subclass has the rules, the writes and the oracle, which gains an entry with each transaction."""
-
-    is_released = "RELEASED" in os.environ
 
     def last_step(self):
         return len(self.oracle) - 1
@@ -282,7 +278,7 @@ class DrawnSqliteTest(Histories, teams.SqliteTeams):
         name = numbers.choice(self.rules.served())
         if numbers.random() < 0.4 and (where := self.draw_where(numbers, name, None)):
             request.rows = (name.name, where)
-        if not self.is_released and numbers.random() < 0.4:
+        if numbers.random() < 0.4:
             request.windows = self.draw_windows(numbers, user)
         # A visitor is refused unless the request touches a public table.
         is_refused = user.claims() is VISITOR and not any(map(request.selects, self.granted(VISITOR, self.last_step())))
@@ -296,7 +292,7 @@ class DrawnSqliteTest(Histories, teams.SqliteTeams):
         if not rows or not name.key_columns():
             return {}
         row, count = numbers.choice(rows), numbers.randint(1, len(name.key_columns()))
-        where = {column: row[column] for column in name.key_columns()[: None if self.is_released else count]}
+        where = {column: row[column] for column in name.key_columns()[:count]}
         return where if all(where.values()) else {}
 
     def draw_windows(self, numbers, user):
@@ -310,7 +306,7 @@ class DrawnSqliteTest(Histories, teams.SqliteTeams):
         return windows
 
     def lasting_windows(self, numbers):
-        users = [] if self.is_released else numbers.sample(self.users, 2)
+        users = numbers.sample(self.users, 2)
         return [(user, Request(prev=numbers.random() < 0.6, keys=[CLOCK], windows=self.draw_windows(numbers, user))) for user in users]
 
     def granted(self, claims, step):
@@ -344,7 +340,7 @@ class DrawnSqliteTest(Histories, teams.SqliteTeams):
 
     def run_rule_set(self, seed, omitted_flag=None):
         numbers = random.Random(seed)
-        self.rules = RuleSet(numbers, is_simple=self.is_released or seed % 5 == 4, has_visitors=not self.is_released and seed % 7 < 4)
+        self.rules = RuleSet(numbers, is_simple=seed % 5 == 4, has_visitors=seed % 7 < 4)
         self.count_rules()
         self.tables = Tables(numbers, self.rules, has_arrays=self.Oracle is PostgresOracle)
         self.oracle, self.log, self.server = [], [], None
@@ -354,8 +350,6 @@ class DrawnSqliteTest(Histories, teams.SqliteTeams):
         self.commit("CREATE TABLE clock(id integer PRIMARY KEY, step integer)", *[self.tables.create(table, table) for table in self.tables.types])
         self.install("clock", *self.tables.types)
         self.judge = self.Oracle(self.database, self.rules, self.tables)
-        if self.is_released:
-            self.judge.memberships = self.rules.links()
         refused = self.draw_tokens(numbers)
         self.transact("INSERT INTO clock(id) VALUES(1)", *self.tables.fill(numbers))
         self.rule_flags = self.state_rules(numbers, [line for line in self.rules.lines() if line[0] != omitted_flag])
@@ -367,8 +361,7 @@ class DrawnSqliteTest(Histories, teams.SqliteTeams):
                 assert stream.status == 403 and any(str(condition) in stream.text for condition in failed), (claims, stream.text)
             self.counts["refusals"] += 1
         self.server.terminate()
-        if not self.is_released:
-            self.check_audience(numbers)
+        self.check_audience(numbers)
 
     def check_audience(self, numbers):
         """SQL must give a visitor and a stranger no row of a table that the start has not named."""

@@ -200,7 +200,7 @@ class RequestTest(tracker.Sqlite):
 
     def test_digests_keep_grouped_rows(self):
         keys = self.interleave_groups()
-        maps, first = self.enterContext(Maps(self.directory)), self.serve_rules(*TRACKER)
+        maps, first = self.enterContext(Maps()), self.serve_rules(*TRACKER)
         tab = maps.open(first.url, token(sub=CY))
         whole = maps.traffic()
         first.kill()

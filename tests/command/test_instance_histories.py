@@ -3,7 +3,7 @@
 A history is the life of one map. Those of a round run at once, and share its transactions and its restart.
 Each round draws the lateness and the links, and keeps them and the writes until every map has arrived.
 HISTORIES=n runs more histories on each database, and SEED=n chooses the first round.
-Some maps have windows, call `select`, or begin as visitors. RELEASED=1 leaves those out, for a command that lacks them.
+Some maps have windows, call `select`, or begin as visitors.
 """
 
 import collections
@@ -27,33 +27,32 @@ ROUNDS = math.ceil(int(os.environ.get("HISTORIES", "50")) / MAPS_PER_ROUND)
 LATE = 2
 # With the time between two proofs, this is just below `stale_after`. In seconds.
 LATEST = 9
-HAS_FORUM = not grants.Histories.is_released
 
 
 class History:
-    def __init__(self, test, numbers, is_released):
-        self.oracle, self.is_released = test.oracle, is_released
+    def __init__(self, test, numbers):
+        self.oracle = test.oracle
         user = str(numbers.choice(grants.IDS))
         # Only maps with the large notes are worth digests.
         orgs = numbers.sample(grants.ORGS, numbers.randrange(3)) + numbers.choice([[], ["large"], ["large"]])
         self.claims = {"sub": user, "app": {"orgs": orgs}}
-        self.began_as_visitor = self.is_visitor = HAS_FORUM and numbers.random() < 0.3
-        self.may_log_in = self.is_visitor and not is_released and numbers.random() < 0.8
+        self.began_as_visitor = self.is_visitor = numbers.random() < 0.3
+        self.may_log_in = self.is_visitor and numbers.random() < 0.8
         # A map that seldom selects keeps its windows through moves and restarts.
-        self.select_chance = numbers.choice([0, 0.1, 0.4]) if HAS_FORUM and not is_released else 0
+        self.select_chance = numbers.choice([0, 0.1, 0.4])
         selector = forum.draw_base(numbers) | forum.draw_selector(numbers) if self.select_chance and numbers.random() < 0.8 else {}
         self.selectors = [selector or {"prefix": ""}]
         self.judge = Judge(self.oracle, self.claims, selector, self.is_visitor)
         self.url = numbers.choice(test.instances).url
         credential = None if self.is_visitor else token(**self.claims)
-        self.tab = test.maps.open(self.url, credential, is_released, records=True, mayLogIn=self.may_log_in, **selector)
+        self.tab = test.maps.open(self.url, credential, records=True, mayLogIn=self.may_log_in, **selector)
         # The last transaction before each call of `sync`.
         self.synced = []
 
     def act(self, numbers, urls):
         actions = [
             (0.4, lambda: self.move(numbers.choice(urls))),
-            (0 if self.is_released else 0.2, self.sync),
+            (0.2, self.sync),
             (self.select_chance, lambda: self.select(numbers)),
             (0.2 if self.may_log_in and self.is_visitor else 0, self.log_in),
         ]
@@ -102,19 +101,17 @@ class History:
                 error.add_note("\n".join(str(entry | {"rows": sorted(entry.get("rows", []))}) for entry in journal[: nth + 1]))
                 raise
         steps = self.judge.steps
-        went_back = steps != sorted(steps)
-        assert self.is_released or not went_back, f"the map went back: {steps}"
+        assert steps == sorted(steps), f"the map went back: {steps}"
         digests = self.tab.report()["posts"]
         self.tab.call("close")
-        return {**self.judge.counts, "visitors": int(self.began_as_visitor), "digests": digests, "released maps that went back": int(went_back)}
+        return {**self.judge.counts, "visitors": int(self.began_as_visitor), "digests": digests}
 
 
 class SqliteTest(teams.SqliteTeams):
     def transact(self, *statements, members="members"):
         grants.SqliteTest.transact(self, *statements, *self.forum_writes, members=members)
-        if HAS_FORUM:
-            for reader, key, tag in self.database.execute(forum.FORUM_ORACLE).fetchall():
-                self.oracle[-1][reader][key] = tag
+        for reader, key, tag in self.database.execute(forum.FORUM_ORACLE).fetchall():
+            self.oracle[-1][reader][key] = tag
 
     def write(self, numbers):
         self.draw_forum_writes(numbers, numbers.randrange(5))
@@ -125,7 +122,7 @@ class SqliteTest(teams.SqliteTeams):
         self.forum_writes = [statement for nth in range(count) for statement in forum.write_forum(numbers, f"{len(self.oracle)}.{nth}")]
 
     def flags(self, text):
-        return super().flags(text) + (forum.FORUM_RULES if HAS_FORUM else [])
+        return super().flags(text) + forum.FORUM_RULES
 
     def late_flags(self):
         """A table without triggers makes the instance poll."""
@@ -144,7 +141,7 @@ class SqliteTest(teams.SqliteTeams):
         numbers = random.Random(seed)
         self.slow_down(numbers)
         urls = [instance.url for instance in self.instances] + [f"http://{link.address}" for link in self.links]
-        histories = [History(self, numbers, is_released=nth % 5 == 0) for nth in range(MAPS_PER_ROUND)]
+        histories = [History(self, numbers) for _ in range(MAPS_PER_ROUND)]
         restart = numbers.randrange(STEPS)
         for step in range(STEPS):
             if step == restart:
@@ -175,7 +172,7 @@ class SqliteTest(teams.SqliteTeams):
 
     def test_moving_maps_never_leak_or_go_back(self):
         self.oracle, self.counts = [], collections.Counter()
-        self.maps = self.enterContext(Maps(self.directory))
+        self.maps = self.enterContext(Maps())
         self.commit(*[f"CREATE TABLE {name}(id integer PRIMARY KEY, {columns}, tag text)" for name, columns in forum.FORUM_TABLES.items()])
         self.install(*forum.FORUM_TABLES)
         self.draw_forum_writes(random.Random(grants.FIRST_SEED), 60)

@@ -81,7 +81,7 @@ class Instances(teams.SqliteTeams):
         return self.serve(source or self.source, *self.flags(RULES)[1:], *flags, **options)
 
     def tab(self, url, **options):
-        self.maps = self.maps or self.enterContext(Maps(self.directory))
+        self.maps = self.maps or self.enterContext(Maps())
         return self.maps.open(url, **{"token": ann(), **options})
 
     def request(self, url, user=None, **query):
@@ -353,20 +353,6 @@ class ProxyTest(WithoutInstall, Instances):
         asks = {"access-control-request-method": "POST", "access-control-request-headers": "kvwatch-module"}
         preflight = httpx.options(f"{url}/v1/watch", headers=foreign | asks, timeout=LIMIT)
         self.assertEqual((preflight.status_code, preflight.headers.get("access-control-allow-origin")), (403, None))
-
-    def test_old_and_new_versions_work_together(self):
-        self.add_tasks(30)
-        first, second = self.instance(), self.instance()
-        released, current = self.tab(first.url, is_released=True), self.tab(first.url)
-        current.sync()
-        released.move(second.url)
-        is_server_old = True
-        current.call("move", second.url, is_server_old)
-        self.assertRaisesRegex(MapError, "too old", current.sync)
-        self.retag("tea")
-        for tab in [released, current]:
-            tab.wait_for(TASK, "tea")
-            self.assert_current(tab, second.url)
 
 
 class DigestTest(Instances):

@@ -1,11 +1,9 @@
 """A source that is slow, but live, freezes no map. http/js/slow.test.js has the module's own waits."""
 
-import tarfile
 import time
 
 import teams
 import test_resume as resume
-from maps import HERE, Maps
 from processes import eventually
 from teams import token
 from test_resume import JOIN, LEAVE, TASK
@@ -82,21 +80,16 @@ class SlotTest(Slow):
 
 
 class PollingTest(resume.WithoutInstall, Slow):
-    def test_moved_maps_wait_for_a_slow_poll(self):
-        module = self.directory / "earlier.mjs"
-        with tarfile.open(HERE.parent / "formats/samples/118482cb/data.tar.gz") as archive:
-            module.write_bytes(archive.extractfile(next(name for name in archive.getnames() if name.endswith("kvwatch.js"))).read())
+    def test_moved_map_waits_for_a_slow_poll(self):
         self.add_tasks(30)
         prompt, slow = self.instance().url, self.slow_instance()
-        tabs = [self.tab(prompt), self.enterContext(Maps(self.directory, module=module)).open(prompt, resume.ann())]
+        tab = self.tab(prompt)
         self.link.flowing.clear()
-        for tab in tabs:
-            tab.move(slow)
+        tab.move(slow)
         self.commit(LEAVE)
         stream = self.request(slow, _sync="true")
         # This is longer than a module waits in silence.
         self.wait_for_comments(stream, 12)
         self.link.flowing.set()
         self.assertNotIn(TASK, stream.until("ready"))
-        for tab in tabs:
-            tab.wait_for(TASK, None)
+        tab.wait_for(TASK, None)

@@ -28,7 +28,7 @@ class SqliteTest(teams.SqliteTeams):
         self.commit(f"INSERT INTO members(id, user_id, project_id) VALUES({project}, 7, {project})")
 
     def open_map(self, **options):
-        self.maps = self.enterContext(Maps(self.directory))
+        self.maps = self.enterContext(Maps())
         return self.maps.open(self.server.url, token(sub=7), **options)
 
     def synced(self, tab):
