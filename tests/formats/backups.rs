@@ -256,7 +256,7 @@ async fn check(name: &str) {
             channel,
             token: None,
         };
-        logins(&mut client, &mut lines).await
+        logins(&mut client, &mut lines).await;
     })
     .await;
     served(&store, Some(&users), async |channel| {

@@ -180,6 +180,6 @@ fn resumes_sqlite_log_until_an_added_column() {
     let after = WatchOptions::new().after(bookmark);
     let mut watcher = hub.watch_with(table("orders"), after).unwrap();
     let event = watcher.recv().unwrap();
-    assert_eq!(&event.value().unwrap()[..], br#"{"id":2,"item":"milk"}"#);
+    assert_eq!(event.value().unwrap(), br#"{"id":2,"item":"milk"}"#);
     assert!(matches!(watcher.recv(), Err(RecvError::Lagged(_))));
 }

@@ -99,7 +99,7 @@ fn check_format_3(name: &str) {
     directory.sql(FIRST_WRITES);
     let resumed = follow(&directory, "tail app.db --position position.json");
     check_and_stop(resumed, &expected["resumed"], || {
-        directory.sql(LATER_WRITES)
+        directory.sql(LATER_WRITES);
     });
     check_and_stop(
         follow(&directory, "tail app.db --state"),
