@@ -174,7 +174,8 @@ impl Latest {
     }
 
     /// Borrows the watcher, for example for its ID, its selector or a [`Closer`](crate::Closer). The
-    /// watcher's own progress counts buffered events as received.
+    /// watcher's [`bookmark`](Watcher::bookmark) stays before the buffered events, whereas its progress counts them as
+    /// received.
     pub fn get_ref(&self) -> &Watcher {
         &self.watcher
     }
@@ -188,8 +189,17 @@ impl Latest {
         Bookmark { epoch, revision }
     }
 
-    /// Moves the available events into the buffer, up to a lag or the end, and returns the first.
     fn poll_item(&mut self, cx: &mut Context<'_>) -> Poll<Result<LatestEvent, RecvError>> {
+        let polled = self.poll_buffered(cx);
+        // `get_ref` exposes the watcher, which counts the buffered events and a pending lag as delivered.
+        let has_lag = matches!(self.pending_error, Some(RecvError::Lagged(_)));
+        let limit = (has_lag || self.buffer.len() > 0).then(|| self.progress());
+        self.watcher.limit_bookmark(limit);
+        polled
+    }
+
+    /// Moves the available events into the buffer, up to a lag or the end, and returns the first.
+    fn poll_buffered(&mut self, cx: &mut Context<'_>) -> Poll<Result<LatestEvent, RecvError>> {
         let mut moved = 0;
         let mut reached = None;
         while self.pending_error.is_none() && self.moved < MAX_EVENTS_PER_RECEIVE {

@@ -246,6 +246,12 @@ impl Watcher {
         self.receiver.dispatch_published();
     }
 
+    /// Keeps the [`bookmark`](Self::bookmark) at or below a revision, while a wrapper buffers later events.
+    #[doc(hidden)]
+    pub fn limit_bookmark(&mut self, limit: Option<Revision>) {
+        self.receiver.bookmark_limit = limit.unwrap_or(Revision::MAX);
+    }
+
     /// Called between a pending poll and parking the thread. Returns whether to poll again instead.
     #[doc(hidden)]
     #[must_use]

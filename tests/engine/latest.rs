@@ -390,3 +390,26 @@ fn changed_keys_come_once_and_in_order() {
     }
     assert_eq!(changed.try_recv(), Err(TryRecvError::Empty));
 }
+
+#[test]
+fn bookmark_of_the_watcher_skips_no_buffered_key() {
+    let (mut publisher, hub) = Builder::new().spawn().unwrap();
+    let mut latest = latest(&hub, WatchOptions::new());
+    let mut keys = hub.watch(Selector::all()).unwrap().latest().keys();
+    publisher.publish(put("a")).unwrap();
+    publisher.publish_transaction([put("b"), put("c")]).unwrap();
+    publisher.lost(5).unwrap();
+    publisher.flush(kvwatch_tests::HANG).unwrap();
+    // After a, b, c and the lag.
+    for revision in [1, 1, 2, 5] {
+        assert_eq!(latest.try_recv().is_ok(), revision < 5);
+        assert_eq!(keys.try_recv().is_ok(), revision < 5);
+        assert_eq!(latest.get_ref().bookmark().revision, revision);
+        assert_eq!(keys.get_ref().bookmark().revision, revision);
+    }
+    // Once all keys are taken, a resumed watch repeats none.
+    publisher.publish_transaction([put("d"), put("e")]).unwrap();
+    latest.try_recv().unwrap();
+    latest.try_recv().unwrap();
+    assert_eq!(latest.get_ref().bookmark(), hub.bookmark());
+}

@@ -56,7 +56,7 @@ impl ChangedKeys {
         polled.map_ok(|event| event.key().clone())
     }
 
-    /// Borrows the watcher, for example for its progress, its ID or a [`Closer`](crate::Closer).
+    /// Borrows the watcher, for example for its bookmark, its ID or a [`Closer`](crate::Closer).
     pub fn get_ref(&self) -> &Watcher {
         self.latest.get_ref()
     }
