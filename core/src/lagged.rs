@@ -42,7 +42,7 @@ pub struct Lagged {
     ///
     /// Do not apply it to a state that was read at a revision inside the lag: a key that was created
     /// and deleted during the lag would remain. Only [`Publisher::resync`](crate::Publisher::resync)
-    /// produces healing lags.
+    /// produces healing lags, and only for watchers without a [`Filter`](crate::Filter).
     pub heals: bool,
 }
 

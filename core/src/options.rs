@@ -44,6 +44,12 @@ impl Filter {
             Self::Deletes => kind == EventKind::Delete,
         }
     }
+
+    /// Whether the difference of a resync makes up for the missed events. With a filter it does not: a key that was
+    /// deleted and put again appears there only as a put, so a watcher of deletes would never learn of the delete.
+    pub(crate) fn can_heal(self) -> bool {
+        self == Self::All
+    }
 }
 
 /// What happens to a watcher whose queue overflows.
@@ -161,7 +167,7 @@ impl WatchOptions {
         self
     }
 
-    /// Sets the kinds of change to deliver. Default: both.
+    /// Sets the kinds of change to deliver. Default: both. With any other filter, no lag [heals](crate::Lagged::heals).
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, Filter, WatchOptions};

@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::executor::block_on;
 use kvwatch::{
-    Bookmark, Builder, Change, EndReason, Hub, Lossy, PublishErrorKind, RecvError, Replay,
+    Bookmark, Builder, Change, EndReason, Filter, Hub, Lossy, PublishErrorKind, RecvError, Replay,
     ReplayError, ReplayRequest, Replayed, Revision, Selector, TryRecvError, WaitError, WatchError,
     WatchOptions, Watcher,
 };
@@ -116,6 +116,27 @@ fn reliable_resync_heals_every_watcher_that_stands_before_it() {
     assert_eq!(lag(&mut future), lost(20, 32, false));
     assert_eq!(ready_revisions(&mut future), [33]);
     assert_eq!(ready_revisions(&mut later), [33]);
+}
+
+/// The leader's key was deleted and put again during the jump, so the difference has only a put.
+#[test]
+fn reliable_filtered_lag_does_not_heal() {
+    for filter in [Filter::Deletes, Filter::Puts] {
+        let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new());
+        let watch = |filter| hub.watch_with("leader", from(1).filter(filter)).unwrap();
+        let mut live = watch(filter);
+        let mut unfiltered = watch(Filter::All);
+        publisher.resync(9, [put("leader")]).unwrap();
+        let both = [Change::delete("leader"), put("leader")];
+        publisher.publish_transaction(both).unwrap();
+        let mut resumed = watch(filter);
+        for watcher in [&mut live, &mut resumed] {
+            assert_eq!(lag(watcher), lost(1, 9, false));
+            assert_eq!(watcher.bookmark().revision, 9);
+            assert_eq!(ready_revisions(watcher), [10]);
+        }
+        assert_eq!(lag(&mut unfiltered), lost(1, 8, true));
+    }
 }
 
 #[test]

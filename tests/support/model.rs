@@ -375,11 +375,20 @@ impl Model {
     }
 
     /// Whether a watcher with this progress may find this lag in its queue, whatever has happened to the history since.
-    fn is_exact(&self, lagged: Lagged, progress: Revision) -> bool {
+    fn is_exact(&self, lagged: Lagged, progress: Revision, can_heal: bool) -> bool {
         if lagged != lost(progress + 1, lagged.last, lagged.heals) {
             return false;
         }
         let resyncs = &self.log.resyncs;
+        if !can_heal {
+            // A watcher with a filter loses every resync whole.
+            let is_lost = |revision| {
+                let resync = resyncs.range(revision..).next();
+                self.lost.contains(&revision) || resync.is_some_and(|(_, first)| *first <= revision)
+            };
+            let spares_difference = resyncs.contains_key(&(lagged.last + 1));
+            return !spares_difference && (lagged.first..=lagged.last).all(is_lost);
+        }
         if lagged.heals {
             return resyncs.get(&(lagged.last + 1)) == Some(&lagged.first);
         }
@@ -404,8 +413,10 @@ impl Model {
             }
             Err(TryRecvError::Lagged(lagged)) => {
                 let start = watching.trace.start;
-                let is_queued = self.is_exact(lagged, before);
-                if !(is_queued || self.history.is_due(lagged, before)) || lagged.first < start {
+                let can_heal = watching.spec.filter == Filter::All;
+                let is_queued = self.is_exact(lagged, before, can_heal);
+                let is_due = self.history.is_due(lagged, before, can_heal);
+                if !(is_queued || is_due) || lagged.first < start {
                     return Err(format!(
                         "{lagged:?} with {} the oldest, at {before}",
                         self.history.floor

@@ -149,7 +149,7 @@ impl HistoryCursor {
                 let upto = self.gather((engine, queue), selector, (segments, skip), ready);
                 Covered::new(upto, None)
             }
-            Step::Resync(resync) if resync.serves(selector, next) => {
+            Step::Resync(resync) if resync.serves(queue.filter, selector, next) => {
                 // This receive reports the lag, if any. The difference follows it.
                 if let Some(difference) = &resync.difference {
                     reading.deliver(difference.select(queue.filter, selector, 0), ready);

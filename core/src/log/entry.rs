@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::change::Revision;
 use crate::lagged::Lagged;
 use crate::log::segment::Segment;
+use crate::options::Filter;
 use crate::selector::Selector;
 
 /// A part of the history: events, or revisions without them.
@@ -29,11 +30,11 @@ pub(crate) struct Resync {
 }
 
 impl Resync {
-    /// Whether the difference is right for a watcher of these keys, whose next revision is `next`.
-    pub(crate) fn serves(&self, selector: &Selector, next: Revision) -> bool {
+    /// Whether the difference is right for a watcher of these changes, whose next revision is `next`.
+    pub(crate) fn serves(&self, filter: Filter, selector: &Selector, next: Revision) -> bool {
         match &self.lost_keys {
             Some(lost) => !selector.as_parts().iter().any(|it| lost.overlaps(it)),
-            None => next <= self.gap.first,
+            None => next <= self.gap.first && filter.can_heal(),
         }
     }
 

@@ -74,6 +74,7 @@ impl Publisher {
     /// No watch can start between the two states, or at `revision`. A watcher gets a single lag that
     /// includes `revision` if:
     ///
+    /// - it has a [`Filter`](crate::Filter): a key that was deleted and put again is only a put in the difference;
     /// - it registered with such a start before the jump was dispatched;
     /// - there is no history, or the watcher is behind and the history has evicted the jump;
     /// - a lossy publish dropped changes right before the jump. If that drop was already dispatched,

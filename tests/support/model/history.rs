@@ -129,7 +129,7 @@ impl ModelHistory {
     }
 
     /// Whether a watcher with this progress may get this lag.
-    pub(super) fn is_due(&self, lagged: Lagged, progress: Revision) -> bool {
+    pub(super) fn is_due(&self, lagged: Lagged, progress: Revision, can_heal: bool) -> bool {
         if lagged.last <= progress {
             return false;
         }
@@ -142,7 +142,7 @@ impl ModelHistory {
         let Some((gap, first)) = reached.and_then(|held| Some((held, held.gap?))) else {
             return false;
         };
-        let heals = gap.heals && progress < first;
+        let heals = can_heal && gap.heals && progress < first;
         lagged
             == lost(
                 first.max(progress + 1),

@@ -30,9 +30,15 @@ impl Gap {
     fn starting_at(mut self, next: Revision) -> Self {
         if next > self.lag.first {
             self.lag.first = next;
-            self.lag.last = self.last();
-            self.lag.heals = false;
+            return self.unhealed();
         }
+        self
+    }
+
+    /// The gap of a watcher that cannot use the difference, and therefore misses it too.
+    fn unhealed(mut self) -> Self {
+        self.lag.last = self.last();
+        self.lag.heals = false;
         self
     }
 
@@ -104,6 +110,9 @@ impl Queue {
     ) -> bool {
         let mut state = self.state.lock();
         let mut gap = gap.starting_at(state.next);
+        if !self.filter.can_heal() {
+            gap = gap.unhealed();
+        }
         gap.lag.last = gap.lag.last.min(state.last());
         if !state.is_live() || gap.lag.first > gap.lag.last {
             return false;
