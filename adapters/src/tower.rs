@@ -6,8 +6,9 @@
 //! sees its own writes, and never a state older than one it has seen before. The token is opaque:
 //! clients keep the latest one and send it with each request.
 //!
-//! The hubs of all these servers need the same [`Builder::epoch`](crate::Builder::epoch), or follow one server
-//! over HTTP. A server assumes that a token from an unknown epoch predates a restore, and does not wait for it.
+//! The engines of all these servers must count alike: each commit has the same revision on all of them. Give them the
+//! same [`Builder::epoch`](crate::Builder::epoch), or let them follow one server over HTTP. A token from an unknown epoch
+//! may come from another server or predate a restore, so a request waits only 2 seconds for its revision.
 //!
 //! ```
 //! use http::{Request, Response};
@@ -49,11 +50,11 @@
 //! | none | the mirror's current state, once it has loaded |
 //! | from this store | a state at the token's revision or a later one |
 //! | from an earlier epoch of its [`Lineage`](crate::Lineage) | a state with the client's writes that have survived |
-//! | from an unknown epoch | the mirror's current state: the client's earlier writes may be gone. If a hub that follows over HTTP is cut off from its store, also behind relays, the request waits up to 2 seconds for it, and then gets 503 Service Unavailable |
+//! | from an unknown epoch | a state at the token's revision, if the hub reaches it within 2 seconds. Otherwise the current state: the client's earlier writes may be gone. If a hub that follows over HTTP is cut off from its store, also behind relays, the request waits up to 2 seconds for it, and then gets 503 Service Unavailable |
 //! | anything else | 400 Bad Request |
 //!
 //! A hub that follows over HTTP notices a connection that has died silently only after two heartbeats. Until then, a
-//! token of a restarted server gets the mirror's current state.
+//! token of a restarted server counts as one from an unknown epoch.
 //!
 //! Once the mirror has ended, every request gets 503 Service Unavailable, with or without a token,
 //! because the remaining state only grows staler. The wait for a revision has no timeout, so wrap the
@@ -74,7 +75,7 @@ use tower_service::Service;
 use crate::mirror::Raw;
 use crate::{Bookmark, BookmarkError, Hub, Mirror, Revision};
 
-/// How long a request waits for a hub that is cut off from its store, and how often it checks.
+/// How long a request with a token of an unknown epoch waits for the hub, and how often it checks.
 const PATIENCE: Duration = Duration::from_secs(2);
 const CHECK: Duration = Duration::from_millis(20);
 
@@ -178,11 +179,24 @@ fn token_of(headers: &HeaderMap) -> Result<Option<Bookmark>, BookmarkError> {
 
 /// The revision that a request must wait for. `None` if the hub stays unable to place the token's epoch.
 async fn target_of(hub: &Hub, token: Option<Bookmark>) -> Option<Revision> {
+    let Some(token) = token else {
+        return Some(0);
+    };
     let began = Instant::now();
     loop {
-        let target = token.map_or(Some(0), |token| hub.catch_up_target(token));
-        if target.is_some() || hub.end_reason().is_some() || began.elapsed() >= PATIENCE {
-            return target;
+        let gives_up = hub.end_reason().is_some() || began.elapsed() >= PATIENCE;
+        match hub.catch_up_target(token) {
+            // An unknown epoch may belong to another engine of this store, whose write is about to arrive here. It may
+            // also belong to a lost history, whose revision never comes.
+            Some(0) if hub.lineage().kept(token.epoch).is_none() => {
+                let reached = hub.revision().min(token.revision);
+                if gives_up || reached == token.revision {
+                    return Some(reached);
+                }
+            }
+            Some(target) => return Some(target),
+            None if gives_up => return None,
+            None => {}
         }
         Delay::new(CHECK).await;
     }

@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 
 use futures::FutureExt;
+use futures::executor::block_on;
 use http::{Request, Response, StatusCode};
 use kvwatch::mirror::{Snapshot, SnapshotRequest, Step};
 use kvwatch::tower::{ReadYourWritesLayer, TOKEN};
@@ -63,11 +64,8 @@ fn request_waits_for_what_its_client_has_seen() {
     settle();
     assert_eq!(*second.now_or_never().unwrap().unwrap().body(), 1);
 
-    // A token of an earlier life of the store has nothing to wait for.
-    let old = call(Some("1-999"), "write")
-        .now_or_never()
-        .unwrap()
-        .unwrap();
+    // The revision of a lost history never comes, so the wait for it ends.
+    let old = block_on(call(Some("1-999"), "write")).unwrap();
     assert_eq!((*old.body(), &token(&old)[..]), (1, "5-77"));
     for wrong in ["", "999", "1-999-1", "\u{fc}"] {
         let refused = call(Some(wrong), "read").now_or_never().unwrap().unwrap();
@@ -102,7 +100,7 @@ fn waits_across_the_epochs_of_a_remote_store() {
     publisher.await_lineage();
     assert_eq!(["1-0", "2-2"].map(status), [Some(200), None]);
     assert!(publisher.adopt_lineage("1-1 2-99".parse().unwrap()));
-    assert_eq!(["1-5", "2-2", "3-2"].map(status), [None, None, Some(200)]);
+    assert_eq!(["1-5", "2-2", "3-0"].map(status), [None, None, Some(200)]);
     publisher.publish(put("k")).unwrap();
     while driver.try_step().unwrap() != Step::Idle {}
     assert_eq!(["1-5", "2-2"].map(status), [Some(200), None]);
@@ -135,4 +133,35 @@ fn token_covers_a_state_that_the_store_has_not_published_yet() {
         let response = response.unwrap().unwrap();
         assert_eq!(response.headers()[TOKEN], known.to_string());
     }
+}
+
+#[test]
+fn token_of_another_engine_waits_for_its_revision() {
+    let (_publisher, earlier, _dispatcher) = inline_engine(Builder::new());
+    let builder = Builder::new().continues(earlier.lineage());
+    let (mut publisher, hub, _dispatcher) = inline_engine(builder);
+    let read = |_: SnapshotRequest| Ok::<_, String>(Snapshot::at(0));
+    let (mirror, mut driver) = Mirror::watch(&hub, Selector::all(), read).unwrap();
+    driver.step().unwrap();
+    let service = ReadYourWritesLayer::new(mirror.clone()).layer(service_fn(move |_| {
+        let has_write = mirror.view().unwrap().get("k").is_some();
+        async move { Ok::<_, Infallible>(Response::new(has_write)) }
+    }));
+    let call = |token: &str| {
+        let request = Request::builder().header(TOKEN, token).body(()).unwrap();
+        service.clone().oneshot(request)
+    };
+    // The lineage knows that this write is lost.
+    let lost = format!("{:x}-1", earlier.epoch());
+    assert!(call(&lost).now_or_never().is_some());
+
+    let mut read = call("5eed-1");
+    assert!((&mut read).now_or_never().is_none());
+    publisher.publish(put("k")).unwrap();
+    assert!(
+        call("5eed-1").now_or_never().is_none(),
+        "the mirror is behind"
+    );
+    while driver.try_step().unwrap() != Step::Idle {}
+    assert!(block_on(read).unwrap().into_body());
 }
