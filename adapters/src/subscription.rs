@@ -287,14 +287,14 @@ impl<P: Positions> Subscription<P> {
         })
     }
 
-    /// Acknowledges all received events and lags. A partly received transaction is delivered again in
-    /// full, unless the positions [store partial progress](Positions::store_partial), as those of
-    /// `kvwatch-sqlite` do.
+    /// Acknowledges all received events and lags, even within a transaction. Only your own [`Positions`] can differ:
+    /// without [`store_partial`](Positions::store_partial), a partly received transaction is delivered again in full.
     ///
     /// With `RedbPositions`, calling this inside a write transaction of the same database deadlocks.
     /// Use `RedbPositions::store_in` to store the position in that transaction.
     ///
-    /// Each call costs one [`Positions::store`], so acknowledge in batches when there are many events.
+    /// Each call after an event costs a synced write, so acknowledge in batches when there are many events. The first
+    /// call within a transaction can cost two.
     /// Also call it periodically while no event arrives, so that the position keeps up with the store
     /// and older history can be discarded.
     ///

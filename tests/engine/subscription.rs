@@ -237,6 +237,51 @@ fn reliable_missed_events_are_reported_until_the_store_was_read() {
     assert_eq!(subscription.acknowledged().revision, 2);
 }
 
+/// Restarts a subscription after each event of one transaction. `store` stores a position as a consumer does.
+fn keeps_acknowledged_parts<P: Positions>(positions: impl Fn() -> P, store: impl Fn(Bookmark)) {
+    let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new());
+    let open = || {
+        let options = WatchOptions::new();
+        Subscription::open(&hub, "jobs", Selector::all(), options, positions()).unwrap()
+    };
+    let start = open().acknowledged();
+    let keys = ["a", "b", "c"];
+    publisher.publish_transaction(keys.map(put)).unwrap();
+    let handle = |key: &str| {
+        assert_eq!(open().try_recv().unwrap().key(), key);
+        let mut jobs = open();
+        assert_eq!(jobs.try_recv().unwrap().key(), key, "it repeats");
+        jobs.ack().unwrap();
+    };
+    handle("a");
+    handle("b");
+    store(start);
+    keys.into_iter().for_each(handle);
+    assert!(open().try_recv().is_err());
+    assert_eq!(positions().load_partial("jobs").unwrap(), None);
+}
+
+#[test]
+fn files_keep_the_acknowledged_part_of_a_transaction() {
+    let folder = tempfile::tempdir().unwrap();
+    let positions = || FilePositions::open(folder.path()).unwrap();
+    keeps_acknowledged_parts(positions, |position| {
+        positions().store("jobs", position).unwrap();
+    });
+}
+
+#[test]
+fn redb_keeps_the_acknowledged_part_of_a_transaction() {
+    let database = Database::builder().create_with_backend(InMemoryBackend::new());
+    let database = Arc::new(database.unwrap());
+    let positions = || RedbPositions::new(Arc::clone(&database));
+    keeps_acknowledged_parts(positions, |position| {
+        let transaction = database.begin_write().unwrap();
+        RedbPositions::store_in(&transaction, "jobs", position).unwrap();
+        transaction.commit().unwrap();
+    });
+}
+
 const TOTAL: TableDefinition<&str, u64> = TableDefinition::new("total");
 
 /// Adds the orders that are there to the total, in one commit with the position.

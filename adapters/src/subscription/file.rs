@@ -9,7 +9,8 @@ use super::Positions;
 use crate::Bookmark;
 
 /// Keeps each position in its own small text file. Storing a position replaces the file atomically and
-/// syncs it, so a crash leaves either the old position or the new one.
+/// syncs it, so a crash leaves either the old position or the new one. A second file holds the acknowledged part of
+/// a transaction.
 ///
 /// Storing a position, as [`Subscription::ack`](crate::Subscription::ack) does, blocks the thread for two syncs: of the
 /// file and of its directory. In a task, acknowledge where blocking is allowed, such as in tokio's `spawn_blocking`.
@@ -56,6 +57,17 @@ impl FilePositions {
         }
         self.folder.join(file)
     }
+
+    /// The file of the acknowledged part. Its extension is as long as that of a new file, so it fits whenever the
+    /// position does.
+    fn partial_path(&self, name: &str) -> PathBuf {
+        self.path(name).with_extension("ack")
+    }
+
+    fn write(&self, path: &Path, line: impl fmt::Display) -> io::Result<()> {
+        let written = replace(path, line).and_then(|()| sync_folder(&self.folder));
+        written.map_err(|error| name_path(path, error.kind(), error))
+    }
 }
 
 /// An error that names the path that it is about.
@@ -79,17 +91,37 @@ impl Positions for FilePositions {
     }
 
     fn store(&mut self, name: &str, position: Bookmark) -> io::Result<()> {
-        let path = self.path(name);
-        let stored = replace(&path, position).and_then(|()| sync_folder(&self.folder));
-        stored.map_err(|error| name_path(&path, error.kind(), error))
+        // Remove the part first. A crash in between then repeats events, whereas an old part beside a rewound position
+        // would skip some.
+        let partial = self.partial_path(name);
+        if let Err(error) = fs::remove_file(&partial)
+            && error.kind() != ErrorKind::NotFound
+        {
+            return Err(name_path(&partial, error.kind(), error));
+        }
+        self.write(&self.path(name), position)
+    }
+
+    fn store_partial(&mut self, name: &str, partial: &str) -> io::Result<()> {
+        self.write(&self.partial_path(name), partial)
+    }
+
+    fn load_partial(&mut self, name: &str) -> io::Result<Option<String>> {
+        let path = self.partial_path(name);
+        match fs::read(&path) {
+            // A damaged part only repeats its transaction.
+            Ok(line) => Ok(Some(String::from_utf8_lossy(&line).trim_end().to_owned())),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(name_path(&path, error.kind(), error)),
+        }
     }
 }
 
 /// Replaces a file at once.
-fn replace(path: &Path, position: Bookmark) -> io::Result<()> {
+fn replace(path: &Path, line: impl fmt::Display) -> io::Result<()> {
     let new = path.with_extension("new");
     let mut file = File::create(&new)?;
-    writeln!(file, "{position}")?;
+    writeln!(file, "{line}")?;
     file.sync_all()?;
     fs::rename(&new, path)
 }

@@ -14,8 +14,11 @@ use crate::Bookmark;
 
 /// The epoch and the revision of each name.
 const POSITIONS: TableDefinition<&str, (u64, u64)> = TableDefinition::new("kvwatch_positions");
+/// The acknowledged part of the transaction after each position.
+const PARTIALS: TableDefinition<&str, &str> = TableDefinition::new("kvwatch_partial_positions");
 
-/// Keeps positions in the table `kvwatch_positions` of a redb database. Requires the `redb` feature.
+/// Keeps positions in the tables `kvwatch_positions` and `kvwatch_partial_positions` of a redb database.
+/// Requires the `redb` feature.
 ///
 /// redb allows one write transaction at a time. [`ack`](super::Subscription::ack) begins one, and so do
 /// [`open`](super::Subscription::open) and [`begin`](super::Subscription::begin) for a new name.
@@ -111,6 +114,7 @@ impl RedbPositions {
     ) -> Result<(), Error> {
         let mut positions = transaction.open_table(POSITIONS)?;
         positions.insert(name, (position.epoch, position.revision))?;
+        transaction.open_table(PARTIALS)?.remove(name)?;
         Ok(())
     }
 }
@@ -139,6 +143,27 @@ impl Positions for RedbPositions {
             Self::store_in(&transaction, name, position)?;
             transaction.commit()?;
             Ok(())
+        })
+    }
+
+    fn store_partial(&mut self, name: &str, partial: &str) -> Result<(), Error> {
+        self.access(|database| {
+            let transaction = database.begin_write()?;
+            transaction.open_table(PARTIALS)?.insert(name, partial)?;
+            transaction.commit()?;
+            Ok(())
+        })
+    }
+
+    fn load_partial(&mut self, name: &str) -> Result<Option<String>, Error> {
+        self.access(|database| {
+            let partials = match database.begin_read()?.open_table(PARTIALS) {
+                Ok(partials) => partials,
+                Err(TableError::TableDoesNotExist(_)) => return Ok(None),
+                Err(error) => return Err(error.into()),
+            };
+            let partial = partials.get(name)?;
+            Ok(partial.map(|partial| partial.value().to_owned()))
         })
     }
 }

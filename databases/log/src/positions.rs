@@ -18,8 +18,13 @@ fn key(name: &str) -> Vec<u8> {
     [PREFIX, name.as_bytes()].concat()
 }
 
+/// The row with the acknowledged part of the transaction after the position.
+fn partial_key(name: &str) -> Vec<u8> {
+    [b"acknowledged/", name.as_bytes()].concat()
+}
+
 /// Stores the position of a subscription in a transaction of the caller, together with what the events up to
-/// it have changed. Each event then takes effect exactly once.
+/// it have changed. Each event then takes effect exactly once, if the caller receives whole transactions.
 ///
 /// # Errors
 /// If the log cannot be written.
@@ -28,6 +33,7 @@ pub fn store_position<E>(
     name: &str,
     position: Bookmark,
 ) -> Result<(), E> {
+    log.remove(&partial_key(name))?;
     log.put(&key(name), position.to_string().as_bytes())
 }
 
@@ -66,25 +72,22 @@ impl<D> LogPositions<D> {
     }
 }
 
-impl<D: LogDatabase> Positions for LogPositions<D> {
-    type Error = PositionError<D::Error>;
-
-    fn load(&mut self, name: &str) -> Result<Option<Bookmark>, Self::Error> {
+impl<D: LogDatabase> LogPositions<D> {
+    fn read(&self, key: &[u8]) -> Result<Option<Vec<u8>>, PositionError<D::Error>> {
         let database = self.slot.get().ok_or(PositionError::Closed)?;
-        let stored = database.read(|log| log.get(&key(name)));
+        let stored = database.read(|log| log.get(key));
         let stored = stored.and_then(|stored| stored);
-        let Some(stored) = stored.map_err(PositionError::Database)? else {
-            return Ok(None);
-        };
-        let text = str::from_utf8(&stored).map_err(|_| PositionError::Damaged(BookmarkError))?;
-        text.parse().map(Some).map_err(PositionError::Damaged)
+        stored.map_err(PositionError::Database)
     }
 
-    fn store(&mut self, name: &str, position: Bookmark) -> Result<(), Self::Error> {
+    fn write(
+        &self,
+        change: impl FnOnce(&mut dyn RowsMut<Error = D::Error>) -> Result<(), D::Error>,
+    ) -> Result<(), PositionError<D::Error>> {
         let count = self.core.upgrade().map(|core| core.commit_count());
         let database = self.slot.get().ok_or(PositionError::Closed)?;
         let stored = database.write(|log| {
-            store_position(log, name, position)?;
+            change(log)?;
             Ok(rows::last_revision(log))
         });
         drop(database);
@@ -101,6 +104,32 @@ impl<D: LogDatabase> Positions for LogPositions<D> {
             tracing::warn!(%error, "deferred commits could not be published");
         }
         Ok(())
+    }
+}
+
+impl<D: LogDatabase> Positions for LogPositions<D> {
+    type Error = PositionError<D::Error>;
+
+    fn load(&mut self, name: &str) -> Result<Option<Bookmark>, Self::Error> {
+        let Some(stored) = self.read(&key(name))? else {
+            return Ok(None);
+        };
+        let text = str::from_utf8(&stored).map_err(|_| PositionError::Damaged(BookmarkError))?;
+        text.parse().map(Some).map_err(PositionError::Damaged)
+    }
+
+    fn store(&mut self, name: &str, position: Bookmark) -> Result<(), Self::Error> {
+        self.write(|log| store_position(log, name, position))
+    }
+
+    fn store_partial(&mut self, name: &str, partial: &str) -> Result<(), Self::Error> {
+        self.write(|log| log.put(&partial_key(name), partial.as_bytes()))
+    }
+
+    fn load_partial(&mut self, name: &str) -> Result<Option<String>, Self::Error> {
+        // A damaged part only repeats its transaction.
+        let stored = self.read(&partial_key(name))?;
+        Ok(stored.and_then(|stored| String::from_utf8(stored).ok()))
     }
 }
 

@@ -5,9 +5,12 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use fjall::PersistMode;
 use kvwatch::{Change, Selector, Subscription};
-use kvwatch_log::{ChangeLog, CommitError, LogDatabase, Options, Retention};
+use kvwatch_log::{
+    ChangeLog, CommitError, LogDatabase, LogPositions, Options, Retention, RowsMut, store_position,
+};
 
 use crate::probe::{Probe, commit, defer, puts};
+use crate::watched::{Fjall, WatchedFjall};
 use crate::{TIMEOUT, from_start, open, put, receive, watch_all};
 
 #[test]
@@ -100,4 +103,33 @@ fn subscriptions_keep_their_positions_in_the_log() {
     assert_eq!(jobs.recv().unwrap().key(), "b");
     drop(database.0.into_database());
     assert_eq!(start().1.recv().unwrap().key(), "b");
+}
+
+#[test]
+fn acknowledged_part_of_a_transaction_survives_restarts() {
+    let directory = tempfile::tempdir().unwrap();
+    let run = |work: &dyn Fn(&WatchedFjall, &mut Subscription<LogPositions<Fjall>>)| {
+        let (database, hub) = open(&directory, Options::new());
+        let positions = database.0.positions();
+        let jobs = Subscription::open(&hub, "jobs", Selector::all(), from_start(), positions);
+        work(&database, &mut jobs.unwrap());
+        drop(database.0.into_database());
+    };
+    let handle = |key: &str| {
+        run(&|_, jobs| assert_eq!(jobs.recv().unwrap().key(), key));
+        run(&|_, jobs| {
+            assert_eq!(jobs.recv().unwrap().key(), key, "it repeats");
+            jobs.ack().unwrap();
+        });
+    };
+    let changes = ["a", "b", "c"].map(|key| Change::put(key, ""));
+    run(&|database, _| _ = database.write(&changes).unwrap());
+    handle("a");
+    handle("b");
+    run(&|database, jobs| {
+        let rewind =
+            |rows: &mut dyn RowsMut<Error = _>| store_position(rows, "jobs", jobs.acknowledged());
+        database.0.database().write(rewind).unwrap().unwrap();
+    });
+    handle("a");
 }
