@@ -24,7 +24,9 @@ fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
     let directory = tempfile::tempdir()?;
     let (machine, hub) = WatchedFjall::open(directory.path(), Options::new().replicated(0x5eed))?;
     let mut watcher = hub.watch("port")?;
-    machine.apply(&[(7, vec![]), (8, vec![Change::put("port", "443")])])?;
+    let changes = vec![Change::put("port", "443")];
+    watched::check_keys(&changes)?; // Before you propose the entry.
+    machine.apply(&[(1, vec![]), (2, changes)])?;
     println!("applied: {:?}", watcher.recv()?);
     println!("the state: {:?}", machine.0.database().read_all()?);
     Ok(())

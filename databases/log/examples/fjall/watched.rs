@@ -1,6 +1,7 @@
-//! Durable watches for fjall. Copy this file to add another database.
+//! Durable watches for fjall 3.1.11 or newer. Copy this file to add another database.
 
 use std::error::Error;
+use std::io;
 use std::path::Path;
 
 use fjall::{
@@ -16,6 +17,22 @@ use kvwatch_log::{
 type AnyError = Box<dyn Error + Send + Sync>;
 type Committed<T> = Result<T, CommitError<fjall::Error>>;
 
+/// fjall panics on other keys while it holds its lock, and every later write then panics too.
+fn check_key(key: &[u8]) -> fjall::Result<()> {
+    if (1..=65_535).contains(&key.len()) {
+        return Ok(());
+    }
+    let message = format!("a key must have 1 to 65,535 bytes, not {}", key.len());
+    Err(io::Error::new(io::ErrorKind::InvalidInput, message).into())
+}
+
+/// Refuses keys that fjall cannot store. Under Raft, call it before you propose an entry that no node could apply.
+pub(crate) fn check_keys(changes: &[Change]) -> fjall::Result<()> {
+    changes
+        .iter()
+        .try_for_each(|change| check_key(change.key()))
+}
+
 /// The keyspace of the log, as a snapshot or a write transaction sees it.
 struct LogRows<'a, T>(T, &'a SingleWriterTxKeyspace);
 
@@ -23,6 +40,7 @@ impl<T: Readable> Rows for LogRows<'_, T> {
     type Error = fjall::Error;
 
     fn get(&self, key: &[u8]) -> fjall::Result<Option<Vec<u8>>> {
+        check_key(key)?; // It can contain the name of a subscription.
         Ok(self.0.get(self.1, key)?.map(|value| value.to_vec()))
     }
 
@@ -47,11 +65,13 @@ impl<T: Readable> Rows for LogRows<'_, T> {
 
 impl RowsMut for LogRows<'_, SingleWriterWriteTx<'_>> {
     fn put(&mut self, key: &[u8], value: &[u8]) -> fjall::Result<()> {
+        check_key(key)?;
         self.0.insert(self.1, key, value);
         Ok(())
     }
 
     fn remove(&mut self, key: &[u8]) -> fjall::Result<()> {
+        check_key(key)?;
         self.0.remove(self.1, key);
         Ok(())
     }
@@ -60,7 +80,7 @@ impl RowsMut for LogRows<'_, SingleWriterWriteTx<'_>> {
 /// A database with two keyspaces: the user's, and the log's.
 pub(crate) struct Fjall {
     database: SingleWriterTxDatabase,
-    data: SingleWriterTxKeyspace,
+    pub(crate) data: SingleWriterTxKeyspace,
     log: SingleWriterTxKeyspace,
 }
 
@@ -135,6 +155,7 @@ impl Fjall {
         record: &mut Transaction,
         changes: &[Change],
     ) -> Committed<()> {
+        check_keys(changes).map_err(CommitError::Database)?;
         for change in changes {
             let (key, value) = (&change.key()[..], change.value().map(|value| &value[..]));
             if record.keeps_prev_values() {
@@ -166,7 +187,10 @@ impl Fjall {
     /// Reads all rows and their revision, for a mirror or after a lag. They may have commits that are not synced yet:
     /// wait until the hub has reached the revision before you pass them on.
     pub(crate) fn read_all(&self) -> Result<(Revision, Vec<KvPair>), AnyError> {
+        // A flush that ends during a commit makes the commit's first rows visible. The writer's lock keeps commits out.
+        let writer = self.database.write_tx();
         let snapshot = self.database.read_tx();
+        drop(writer);
         let rows = snapshot.iter(&self.data).map(fjall::Guard::into_inner);
         let rows = rows.collect::<fjall::Result<_>>()?;
         Ok((last_revision(&LogRows(snapshot, &self.log))?, rows))

@@ -2,6 +2,7 @@
 
 mod commits;
 mod epochs;
+mod example;
 mod groups;
 mod identity;
 mod invalidations;
