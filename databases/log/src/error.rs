@@ -33,8 +33,9 @@ pub enum OpenError<E> {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CommitError<E> {
-    /// The database could not be read or written. The transaction is not published. It is undone, unless the
-    /// error says otherwise.
+    /// The database could not be read or written. The transaction is not published, but it may be on disk: redb, for
+    /// example, does not rule that out after a failed commit. Before you retry, open the database again and check
+    /// whether it has the transaction.
     #[error("the database could not be read or written")]
     Database(#[source] E),
     /// The log cannot be read. The transaction is undone, unless the log was damaged after its commit.

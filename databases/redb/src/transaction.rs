@@ -266,7 +266,8 @@ impl<'db> WriteTransaction<'db> {
     /// transaction, or the last one if it has recorded nothing.
     ///
     /// # Errors
-    /// [`Database`](CommitError::Database) if redb fails: nothing is published then. After
+    /// [`Database`](CommitError::Database) if redb fails. Nothing is published then, but the transaction may be on
+    /// disk: open the database again, and check for it before you retry. After
     /// [`Unpublished`](CommitError::Unpublished) everything is committed, and watchers get it later.
     pub fn commit(self) -> Result<Revision, CommitError> {
         let Self {
