@@ -13,6 +13,7 @@ mod decoded;
 mod dispatcher_task;
 mod draft;
 mod empty_tasks;
+mod exactly_once;
 mod flume;
 mod gaps;
 mod input;
