@@ -13,7 +13,8 @@
 //!
 //! The repository has guides for whole systems:
 //! [databases](https://github.com/kvwatch/kvwatch/blob/main/docs/library/databases.md),
-//! [Raft](https://github.com/kvwatch/kvwatch/blob/main/docs/library/raft.md), [restarts and
+//! [Raft](https://github.com/kvwatch/kvwatch/blob/main/docs/library/raft.md),
+//! [long polls and locks](https://github.com/kvwatch/kvwatch/blob/main/docs/library/long-polls.md), [restarts and
 //! replay](https://github.com/kvwatch/kvwatch/blob/main/docs/library/replay.md),
 //! [etcd](https://github.com/kvwatch/kvwatch/blob/main/docs/etcd/grpc.md), and
 //! [operating](https://github.com/kvwatch/kvwatch/blob/main/docs/library/operating.md).

@@ -2,7 +2,7 @@
 
 pub use kvwatch_core::{
     BatchIter, Closer, EventRef, Filter, Iter, Overflow, PrevValue, Reached, SelectorPart,
-    Transaction, TryIter, Unwatched, WatcherId,
+    Transaction, TryIter, Unwatched, Waited, WatcherId,
 };
 
 #[doc(inline)]

@@ -1,5 +1,7 @@
 //! The hub, which registers watchers.
 
+mod wait_for_change;
+
 use std::fmt;
 use std::sync::Arc;
 use std::task::Waker;
@@ -22,6 +24,7 @@ use crate::sync::trace::emit;
 use crate::sync::wait::{Waiter, Wakes};
 use crate::unwatched::Unwatched;
 use crate::watcher::Watcher;
+pub use wait_for_change::Waited;
 
 /// A handle for registering watchers. It is cheap to clone and usable from any thread.
 ///

@@ -97,7 +97,7 @@ pub use error::{
     ReplayError, TryRecvError, WaitError, WatchError,
 };
 pub use event::{Event, EventRef};
-pub use hub::Hub;
+pub use hub::{Hub, Waited};
 pub use id::WatcherId;
 pub use lagged::{LagReason, Lagged};
 pub use options::{Filter, Overflow, WatchOptions, Writer};

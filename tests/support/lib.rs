@@ -78,6 +78,9 @@ mod documents {
     #[doc = include_str!("../../docs/library/store.md")]
     mod library {}
 
+    #[doc = include_str!("../../docs/library/long-polls.md")]
+    mod long_polls {}
+
     #[doc = include_str!("../../docs/library/migrating.md")]
     mod migrating {}
 

@@ -77,6 +77,10 @@ bench-read-only: ## the idle CPU time and the read lock of `kvwatch tail` on a m
 bench-view: ## the CPU time to load, read and change a mirror's state of a million rows
 	$(CARGO) run --release -p kvwatch-benches --bin view
 
+.PHONY: bench-waiters
+bench-waiters: ## the CPU time of `Hub::wait_for_change_async`, with up to 10,000 waiters
+	$(CARGO) run --release -p kvwatch-benches --bin waiters
+
 .PHONY: bench-members
 bench-members: ## the CPU time of one change of a membership, with 100 and 10,000 users in teams of ten
 	$(CARGO) build --release -p kvwatch-cli

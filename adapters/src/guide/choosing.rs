@@ -3,8 +3,9 @@
 //! See also [`Watcher`](crate::Watcher), [`Mirror`](crate::Mirror), [`StateWatcher`](crate::mirror::StateWatcher),
 //! [`Subscription`](crate::Subscription), [`Latest`](crate::Latest), [`WorkQueue`](crate::WorkQueue).
 //!
-//! [in-async-code]: crate::guide::writers#in-async-code
 //! [keep-a-copy]: crate::guide::library#keep-a-copy
+//! [long-polls]: https://github.com/kvwatch/kvwatch/blob/main/docs/library/long-polls.md
+//! [mirror-in-a-task]: https://github.com/kvwatch/kvwatch/blob/main/docs/library/long-polls.md#read-from-a-mirror
 //! [replay-example]: https://github.com/kvwatch/kvwatch/blob/main/examples/replay.rs
 //! [typed-example]: https://github.com/kvwatch/kvwatch/blob/main/examples/typed.rs
 // `kvwatch-tests` runs the programs.
