@@ -12,6 +12,7 @@ use crate::change::Revision;
 use crate::end::EndReason;
 use crate::engine::Engine;
 use crate::engine::catch_up::HistoryCursor;
+use crate::engine::numbering::Numbering;
 use crate::engine::receiver::{QueueHandle, Receiver};
 use crate::error::{WaitError, WatchError};
 use crate::options::WatchOptions;
@@ -208,6 +209,13 @@ impl Hub {
             return Ok(());
         }
         Err(WatchError::NotFollowed)
+    }
+
+    /// Who has chosen the revisions so far.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn numbering(&self) -> Numbering {
+        self.engine.pipeline().revisions.numbering.get()
     }
 
     /// The keys that can be watched.

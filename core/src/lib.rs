@@ -91,7 +91,7 @@ pub use change::{Change, EventKind, MAX_REVISION, PrevValue, Revision};
 pub use dispatcher::Dispatcher;
 pub use end::EndReason;
 #[doc(hidden)]
-pub use engine::log_reads::ReplayJob;
+pub use engine::{log_reads::ReplayJob, numbering::Numbering};
 pub use error::{
     BuildError, CompactError, Entries, PublishError, PublishErrorKind, RecvError, RecvTimeoutError,
     ReplayError, TryRecvError, WaitError, WatchError,

@@ -73,7 +73,8 @@ pub struct Sink {
 
 impl Sink {
     /// Starts a source on this publisher's hub. It is stale until the first call of [`live`](Self::live).
-    pub fn new(publisher: Publisher) -> Self {
+    pub fn new(mut publisher: Publisher) -> Self {
+        publisher.expect_store_revisions();
         let mut sink = Self::without_publisher(publisher.hub());
         sink.publisher = Some(publisher);
         sink
@@ -181,7 +182,8 @@ impl Sink {
                 self.reset();
                 Ok(())
             }
-            Update::Start(publisher) => {
+            Update::Start(mut publisher) => {
+                publisher.expect_store_revisions();
                 self.reset();
                 self.state().set(|state| &mut state.origin, None);
                 self.source.shared.set_hub(publisher.hub());

@@ -15,6 +15,7 @@
 use std::sync::atomic::Ordering::{Acquire, Release, SeqCst};
 
 use crate::change::Revision;
+use crate::engine::numbering::SharedNumbering;
 use crate::sync::{AtomicU64, CachePadded};
 
 #[derive(Debug)]
@@ -26,6 +27,7 @@ pub(crate) struct Revisions {
     unfiltered_up_to: AtomicU64,
     /// How often a watcher that was behind has tried to go live: see [`stragglers`](super::stragglers).
     returns: AtomicU64,
+    pub(crate) numbering: SharedNumbering,
 }
 
 /// Written for each event, while spinning receivers read `dispatched`.
@@ -47,6 +49,7 @@ impl Revisions {
             dispatched: AtomicU64::new(start),
             unfiltered_up_to: AtomicU64::new(0),
             returns: AtomicU64::new(0),
+            numbering: SharedNumbering::new(),
         }
     }
 

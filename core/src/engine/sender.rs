@@ -14,6 +14,7 @@ use crate::end::EndReason;
 use crate::engine::Engine;
 use crate::engine::chunk::Chunk;
 use crate::engine::ingress::Capacity;
+use crate::engine::numbering::Numbering;
 use crate::engine::scheduler::blocking::Awaited;
 use crate::engine::scheduler::publishing::{Published, PublisherState};
 use crate::error::{PublishError, PublishErrorKind};
@@ -51,6 +52,8 @@ pub(crate) struct Sender {
     engine: Arc<Engine>,
     /// The last revision published.
     last: Revision,
+    /// The publisher's copy of the value that hubs read.
+    numbering: Numbering,
     /// Whether the replay source keeps two changes of a key in one transaction.
     keeps_every_change: bool,
     /// Store revisions above `last` whose publish was refused or cancelled, or whose draft was dropped. A publish
@@ -71,8 +74,9 @@ pub(crate) struct Sender {
 impl Sender {
     pub(crate) fn new(engine: Arc<Engine>) -> Self {
         let keeps_every_change = engine.call_replay(Replay::keeps_every_change);
-        Self {
+        let mut sender = Self {
             last: engine.pipeline().revisions.claimed(),
+            numbering: Numbering::Unknown,
             keeps_every_change: keeps_every_change.unwrap_or(true),
             unpublished: BTreeSet::new(),
             committed: 0,
@@ -81,7 +85,12 @@ impl Sender {
             scheduling: PublisherState::new(),
             spare: Chunk::default(),
             writers: Vec::new(),
+        };
+        if keeps_every_change.is_some() {
+            // A store that replays its log has revisions of its own.
+            sender.note_numbering(Numbering::Store);
         }
+        sender
     }
 
     /// An empty chunk, to be filled and [published](Self::publish_chunk).
@@ -114,6 +123,7 @@ impl Sender {
                 return Err(PublishError::new(kind, change));
             }
         };
+        self.note_numbering(Numbering::EngineForChanges);
         if !self.writers.is_empty() {
             self.attribute([revision]);
         }
@@ -139,7 +149,7 @@ impl Sender {
         mut chunk: Chunk,
         wait: WaitPolicy,
     ) -> Result<Revision, PublishError<Chunk>> {
-        let sent = self.send_chunk(&mut chunk, wait);
+        let sent = self.send_assigned(&mut chunk, wait);
         self.keep_or_return(chunk, sent)
     }
 
@@ -159,8 +169,32 @@ impl Sender {
         }
     }
 
+    /// Records how the next revision is chosen. Call it before the claim.
+    #[inline(always)]
+    pub(crate) fn note_numbering(&mut self, numbering: Numbering) {
+        if self.numbering < numbering {
+            self.numbering = numbering;
+            self.engine.pipeline().revisions.numbering.set(numbering);
+        }
+    }
+
+    /// Sends a transaction whose revision the engine has assigned, and empties the chunk.
+    #[inline]
+    pub(crate) fn send_assigned(
+        &mut self,
+        chunk: &mut Chunk,
+        wait: WaitPolicy,
+    ) -> Result<Revision, PublishErrorKind> {
+        if chunk.records.len() > 1 {
+            self.note_numbering(Numbering::EngineForTransactions);
+        } else if chunk.len() > 0 {
+            self.note_numbering(Numbering::EngineForChanges);
+        }
+        self.send_chunk(chunk, wait)
+    }
+
     /// Like [`publish_chunk`](Self::publish_chunk), but empties the chunk in place. A refused chunk stays as it is.
-    pub(crate) fn send_chunk(
+    fn send_chunk(
         &mut self,
         chunk: &mut Chunk,
         wait: WaitPolicy,

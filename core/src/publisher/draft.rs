@@ -226,7 +226,7 @@ impl Draft<'_> {
         let sent = if self.current.take().is_some() {
             sender.send_entries(drafted, wait)
         } else {
-            sender.send_chunk(drafted, wait)
+            sender.send_assigned(drafted, wait)
         };
         sent.map_err(|kind| PublishError::new(kind, mem::take(drafted).into_entries()))
     }

@@ -7,6 +7,7 @@ use crate::bookmark::Lineage;
 use crate::change::{Change, Revision};
 use crate::end::EndReason;
 use crate::engine::chunk::Chunk;
+use crate::engine::numbering::Numbering;
 use crate::engine::sender::WaitPolicy;
 use crate::error::{PublishError, PublishErrorKind, WaitError};
 use crate::selector::Selector;
@@ -46,6 +47,12 @@ impl Publisher {
     pub fn lost(&mut self, upto: Revision) -> Result<(), PublishError<Revision>> {
         let lost = self.sender.lose(upto);
         lost.map_err(|kind| PublishError::new(kind, upto))
+    }
+
+    /// Declares before the first publish that the store chooses the revisions, so that mirrors trust its reads.
+    #[doc(hidden)]
+    pub fn expect_store_revisions(&mut self) {
+        self.sender.note_numbering(Numbering::Store);
     }
 
     /// Publishes a transaction whose changes to `lost_keys` are unknown. Watchers of any such key get a lag in its

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::{Sender, WaitPolicy};
 use crate::change::{Change, MAX_REVISION, Revision};
 use crate::engine::chunk::Chunk;
+use crate::engine::numbering::Numbering;
 use crate::error::{PublishError, PublishErrorKind};
 use crate::lagged::Lagged;
 use crate::selector::Selector;
@@ -105,6 +106,7 @@ impl Sender {
         mut chunk: Chunk,
     ) -> Revision {
         let (revision, events) = (gap.last + 1, chunk.records.len());
+        self.note_numbering(Numbering::Store);
         self.engine.pipeline().revisions.claim(revision);
         let ingress = &self.engine.pipeline().ingress;
         let closed = ingress.send_resync(gap, lost_keys, &mut chunk.records);
@@ -133,6 +135,7 @@ impl Sender {
         chunk: &mut Chunk,
         wait: WaitPolicy,
     ) -> Result<Revision, PublishErrorKind> {
+        self.note_numbering(Numbering::Store);
         let checked = self.check_passed_over(chunk);
         let sent = checked.and_then(|()| self.send_chunk(chunk, wait));
         if sent.is_err() {
