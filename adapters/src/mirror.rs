@@ -3,7 +3,7 @@
 //! Many consumers need the same loop: watch, read the store, skip the events up to the revision of that
 //! read, apply the later ones, and reload after a lag. This module implements that loop in two parts.
 //! [`Mirror`] is the handle for readers, which is cheap to clone and usable from any thread.
-//! [`MirrorDriver`] does the work while you run it, and spawns no task or thread.
+//! [`MirrorDriver`] does the work on the thread or in the task that runs it.
 //!
 //! ```
 //! use kvwatch::mirror::{Mirror, Snapshot, SnapshotRequest};
@@ -60,6 +60,12 @@
 //! or reload, and the view's revision never goes backwards. The driver applies all available events
 //! together, so not every revision gets its own view.
 //!
+//! If the engine assigns the revisions, the store may count ahead of it, for example after a commit that published
+//! nothing. The mirror therefore gives a read at most the revision that the hub had before it, and applies the events
+//! since then before it shows the view. That view is newer than its revision if the read has a commit whose publish is
+//! still to come, or if the mirror lags again during the read. For exact revisions, pass the store's revision to each
+//! publish. The mirror trusts the store's numbers from the first such publish on.
+//!
 //! A view is a persistent map: a change copies only the path to its key. Taking a view costs a short
 //! lock and a reference count. Readers and the driver never wait for each other's work.
 //!
@@ -67,6 +73,7 @@
 //! wakes no thread or task. It advances the view's revision only when a reader waits for it
 //! ([`Mirror::wait_for`]), or together with the next matching event.
 
+mod catch_up;
 mod closer;
 mod decode;
 mod difference;
@@ -86,6 +93,7 @@ mod step;
 mod tree;
 mod updater;
 mod view;
+mod within;
 
 pub use closer::MirrorCloser;
 pub use difference::Difference;

@@ -28,9 +28,12 @@
 //! let service = ServiceBuilder::new()
 //!     .layer(ReadYourWritesLayer::new(mirror))
 //!     .service(service_fn(move |_: Request<String>| {
-//!         let view = reader.view().expect("the layer has waited");
-//!         let port = view.get("port").map(|port| port.escape_ascii().to_string());
-//!         async { Ok::<_, std::convert::Infallible>(Response::new(port.unwrap_or_default())) }
+//!         // The layer has waited for a view, but a reset of the store can withdraw it.
+//!         let view = reader.view().ok_or("the mirror has ended");
+//!         async move {
+//!             let port = view?.get("port").map(|port| port.escape_ascii().to_string());
+//!             Ok::<_, &str>(Response::new(port.unwrap_or_default()))
+//!         }
 //!     }));
 //!
 //! let first = service.clone().oneshot(Request::new(String::new())).await?;

@@ -75,30 +75,26 @@ async fn exact_start_events_up_to_the_snapshot_are_skipped<Rt: MirrorRuntime>() 
 async fn reliable_mirror_goes_on_when_the_snapshot_is_ahead_of_the_watch<Rt: MirrorRuntime>() {
     // The store commits before it publishes, so a snapshot may be ahead of the publisher.
     let mut fixture = MirrorFixture::<Rt>::new(Selector::all(), Builder::new());
+    let (store, publisher) = (&fixture.store, &mut fixture.publisher);
+    let commit = |value| vec![(store.commit(&[a(value)]), vec![a(value)])];
+    publisher.publish_transactions(commit("1")).await.unwrap();
     let (mirror, mut driver) =
         Mirror::watch(&fixture.hub, Selector::all(), fixture.script.reader()).unwrap();
-    let changes = vec![a("1")];
-    assert_eq!(fixture.store.commit(&changes), 1);
-    fixture.script.answer(fixture.store.snapshot());
+    let unpublished = commit("2");
+    fixture.script.answer(store.snapshot());
     assert_eq!(
         Rt::step(&mut driver).await.unwrap(),
-        Step::Loaded { revision: 1 }
+        Step::Loaded { revision: 2 }
     );
-    fixture
-        .publisher
-        .publish_transaction(changes)
-        .await
-        .unwrap();
+    publisher.publish_transactions(unpublished).await.unwrap();
     assert_eq!(driver.try_step().unwrap(), Step::Idle);
-    fixture.write([a("2")]).await;
+    publisher.publish_transactions(commit("3")).await.unwrap();
     let applied = Step::Applied {
         events: 1,
-        revision: 2,
+        revision: 3,
     };
     assert_eq!(Rt::step(&mut driver).await.unwrap(), applied);
-    fixture
-        .store
-        .assert_is(&Rt::wait_for(&mirror, 2).await.unwrap());
+    store.assert_is(&Rt::wait_for(&mirror, 3).await.unwrap());
 }
 
 async fn reliable_old_snapshot_is_caught_up_from_the_history<Rt: MirrorRuntime>() {

@@ -120,7 +120,7 @@ fn isolated_other_waits_return_when_a_waker_panics() {
             panic!("a waker of the user's");
         }
     }
-    let (_publisher, hub) = Builder::new().spawn().unwrap();
+    let (_publisher, hub) = Builder::new().start_revision(7).spawn().unwrap();
     let read = |_| Ok::<_, Infallible>(Snapshot::at(7));
     let (mirror, mut driver) = Mirror::watch(&hub, Selector::all(), read).unwrap();
     let mut wait = mirror.wait_for_async(1);

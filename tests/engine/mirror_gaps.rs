@@ -137,7 +137,7 @@ fn isolated_a_jump_makes_none_of_a_hundred_thousand_mirrors_read_the_store() {
 fn clean_mirror_that_has_to_read_the_store_ends_when_it_is_put_back_to_another_state() {
     // The backup is at a revision that would do for the lag, or older than what readers see.
     for restored in [50, 0] {
-        let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new());
+        let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new().start_revision(1));
         let store = Rc::new(Cell::new(1));
         let reading = Rc::clone(&store);
         let read = move |_: SnapshotRequest| Ok::<_, String>(Snapshot::at(reading.get()));
@@ -147,10 +147,10 @@ fn clean_mirror_that_has_to_read_the_store_ends_when_it_is_put_back_to_another_s
         publisher.reset(HANG).unwrap();
         store.set(restored);
 
-        assert_eq!(driver.step(), Ok(Step::Lagged(lost(1, 9, false))));
+        assert_eq!(driver.step(), Ok(Step::Lagged(lost(2, 9, false))));
         let reason = EndReason::SourceReset;
         assert_eq!(driver.step(), Err(MirrorError::Ended(reason)));
-        assert_eq!(mirror.view().unwrap().revision(), 1);
+        assert!(mirror.view().is_none());
         let end = MirrorEnd::Watch(reason);
         let closed = MirrorWaitError::Closed {
             wanted: 9,

@@ -8,7 +8,7 @@ use std::thread::{self, JoinHandle};
 use futures::channel::oneshot;
 use futures::future::{Either, select};
 use kvwatch::mirror::MirrorDriver;
-use kvwatch::mirror::{MirrorError, Snapshot, SnapshotReader, SnapshotRequest, Step};
+use kvwatch::mirror::{MirrorError, Snapshot, SnapshotReader, SnapshotRequest, Step, View};
 use kvwatch::{Builder, Change, EndReason, Hub, Mirror, Revision, Selector};
 use kvwatch_tests::committed::Committed;
 use kvwatch_tests::mirrors::MirrorRuntime;
@@ -163,10 +163,7 @@ struct Observers {
 }
 
 impl Observers {
-    fn start(
-        mirror: &Mirror,
-        check: impl Fn(&kvwatch::mirror::View) + Clone + Send + 'static,
-    ) -> Self {
+    fn start(mirror: &Mirror, check: impl Fn(&View) + Clone + Send + 'static) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let seen = Arc::new(AtomicU64::new(0));
         let threads = (0..2).map(|_| {
@@ -208,9 +205,27 @@ impl Drop for Observers {
     }
 }
 
+/// Who assigns the revisions.
+#[derive(Clone, Copy)]
+enum Numbers {
+    Store,
+    Engine,
+}
+
+impl Numbers {
+    fn check(self, store: &Committed, view: &View) {
+        match self {
+            Self::Store if view.revision() > 0 => store.assert_was(view),
+            // Until the store has published a revision, the mirror distrusts the number of a read.
+            Self::Store | Self::Engine => store.assert_was_at_least(view),
+        }
+    }
+}
+
 /// The writer of the store, which also controls the driver.
 struct Writer<Rt: MirrorRuntime> {
     publisher: Rt::Publisher,
+    numbers: Numbers,
     store: Committed,
     mirror: Mirror,
     steps: Steps,
@@ -222,8 +237,14 @@ struct Writer<Rt: MirrorRuntime> {
 impl<Rt: MirrorRuntime> Writer<Rt> {
     async fn write(&mut self, transaction: Vec<Change>) -> Revision {
         let revision = self.store.commit(&transaction);
-        let published = self.publisher.publish_transaction(transaction).await;
-        assert_eq!(published, Ok(revision));
+        let published = match self.numbers {
+            Numbers::Store => {
+                let numbered = vec![(revision, transaction)];
+                self.publisher.publish_transactions(numbered).await.ok()
+            }
+            Numbers::Engine => self.publisher.publish_transaction(transaction).await.ok(),
+        };
+        assert_eq!(published, Some(revision));
         revision
     }
 
@@ -231,7 +252,7 @@ impl<Rt: MirrorRuntime> Writer<Rt> {
         let view = Rt::wait_for(&self.mirror, revision).await;
         let view = view.expect("the driver goes on");
         assert!(view.revision() >= revision, "{view:?} for {revision}");
-        self.store.assert_was(&view);
+        self.numbers.check(&self.store, &view);
     }
 
     async fn write_one(&mut self) -> Revision {
@@ -313,19 +334,24 @@ impl<Rt: MirrorRuntime> Writer<Rt> {
 async fn reliable_a_mirror_shows_states_of_the_store_when_it_lags_and_resyncs<Rt: MirrorRuntime>() {
     let changes = scaled(CHANGES);
     // No history, a short one, and one that holds all that a stopped driver misses.
-    for history in [0, SHORT, 65_536] {
+    for (history, numbers) in [
+        (0, Numbers::Store),
+        (SHORT, Numbers::Engine),
+        (65_536, Numbers::Store),
+    ] {
         let (publisher, hub) =
             running::<Rt>(Builder::new().history_events(history).queue_capacity(QUEUE));
         let store = Committed::new(union());
         let (mirror, driver) = watch(&hub, &store);
         let observers = {
             let store = store.clone();
-            Observers::start(&mirror, move |view| store.assert_was(view))
+            Observers::start(&mirror, move |view| numbers.check(&store, view))
         };
         let (steps, gate) = (Steps::default(), Gate::default());
         let driving = Rt::spawn(drive::<Rt, _>(driver, steps.clone(), gate.clone()));
         let writer = Writer::<Rt> {
             publisher,
+            numbers,
             store: store.clone(),
             mirror: mirror.clone(),
             steps: steps.clone(),
@@ -388,7 +414,12 @@ async fn atomic_no_reader_sees_a_mixed_state_when_transactions_are_applied<Rt: M
 
     let read = {
         let store = store.clone();
-        move |_| Ok::<_, String>(store.snapshot())
+        move |_| {
+            // The store counts ahead of the engine, as after a restart without `start_revision`.
+            let mut snapshot = store.snapshot();
+            snapshot.apply(snapshot.revision() + 100, []);
+            Ok::<_, String>(snapshot)
+        }
     };
     let (mirror, driver) =
         Mirror::watch(&hub, Selector::prefix("account/"), read).expect("it runs");
@@ -405,6 +436,7 @@ async fn atomic_no_reader_sees_a_mixed_state_when_transactions_are_applied<Rt: M
     });
     let mut writer = Writer::<Rt> {
         publisher,
+        numbers: Numbers::Engine,
         store: store.clone(),
         mirror: mirror.clone(),
         steps: steps.clone(),

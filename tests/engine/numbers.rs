@@ -265,6 +265,7 @@ fn mirror_options_are_refused_or_work_at_their_limits() {
 fn mirror_snapshot_is_accepted_at_the_largest_revision() {
     let read = |_| Ok::<_, std::convert::Infallible>(Snapshot::at(MAX_REVISION));
     let (mut publisher, hub) = Builder::new().spawn().unwrap();
+    publisher.publish_transactions([(1, [put("k")])]).unwrap();
     let (mirror, mut driver) = Mirror::watch(&hub, Selector::all(), read).unwrap();
     publisher.close(HANG).unwrap();
     driver.run().unwrap();

@@ -60,6 +60,9 @@ async fn exact_state_is_followed_by_each_later_change<Rt: MirrorRuntime>() {
     let builder = Builder::new().queue_capacity(64).history_events(2_000);
     let (mut publisher, hub) = running::<Rt>(builder);
     let store = Committed::new(Selector::all());
+    // The mirror trusts the store's numbers from its first publish on.
+    let first = vec![(store.commit(&[]), Vec::new())];
+    publisher.publish_transactions(first).await.unwrap();
     let read = {
         let store = store.clone();
         move |_: SnapshotRequest| Ok::<_, String>(store.snapshot())
@@ -70,14 +73,15 @@ async fn exact_state_is_followed_by_each_later_change<Rt: MirrorRuntime>() {
         .map(|seed| Rt::spawn(follow::<Rt>(mirror.clone(), store.clone(), Rng::new(seed))))
         .collect();
     let mut rng = Rng::new(99);
-    for revision in 1..=scaled(WRITES) {
+    for revision in 2..=scaled(WRITES) {
         let key = format!("{}", rng.next_below(50));
         let change = match rng.next_below(4) {
             0 => Change::delete(key),
             _ => Change::put(key, revision.to_string()),
         };
         assert_eq!(store.commit(std::slice::from_ref(&change)), revision);
-        publisher.publish(change).await.unwrap();
+        let numbered = vec![(revision, vec![change])];
+        publisher.publish_transactions(numbered).await.unwrap();
     }
     drop(publisher);
     for follower in followers {
@@ -201,4 +205,28 @@ fn isolated_poll_lets_other_tasks_run_while_the_state_has_each_event() {
     let (received, polls) = count_polls(|cx| events.poll_recv(cx));
     assert!(matches!(received.unwrap(), StateEvent::Change(event) if event.revision() == 2));
     assert!(polls > 5, "{polls} polls");
+}
+
+#[test]
+fn applied_view_resumes_before_its_last_transaction() {
+    let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new());
+    let store = Store::default();
+    store.apply(0, &[]);
+    let (mirror, mut driver) = store.mirror(&hub, Selector::all());
+    let mut events = mirror.watch_state(Selector::all()).unwrap();
+    settle(&mut driver);
+    let mut view = state(&mut events);
+    publisher.publish(put("a")).unwrap();
+    let orders = [put("order/1"), put("order/2"), put("order/3")];
+    publisher.publish_transaction(orders).unwrap();
+    for (revision, bookmarked) in [(1, 0), (2, 1), (2, 1)] {
+        view.apply(change(&mut events).as_ref());
+        assert_eq!(view.revision(), revision);
+        assert_eq!(view.bookmark().revision, bookmarked);
+    }
+    let after = kvwatch::WatchOptions::new().after(view.bookmark());
+    let mut resumed = hub.watch_with(Selector::all(), after).unwrap();
+    assert_eq!(resumed.try_iter().count(), 3);
+    settle(&mut driver);
+    assert_eq!(mirror.view().unwrap().bookmark(), hub.bookmark());
 }

@@ -108,7 +108,8 @@ fn waits_across_the_epochs_of_a_remote_store() {
 
 #[test]
 fn token_covers_a_state_that_the_store_has_not_published_yet() {
-    let (_publisher, hub, _dispatcher) = inline_engine(Builder::new());
+    let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new());
+    publisher.publish_transactions([(1, [put("k")])]).unwrap();
     let read = |_: SnapshotRequest| Ok::<_, String>(Snapshot::at(50));
     let (mirror, mut driver) = Mirror::watch(&hub, Selector::all(), read).unwrap();
     assert_eq!(driver.step(), Ok(Step::Loaded { revision: 50 }));

@@ -101,6 +101,16 @@ impl Committed {
         assert_eq!(digest(view), expected, "{view:?} is no state of the store");
     }
 
+    /// Checks that a view is the state at the view's revision or at a later one.
+    ///
+    /// # Panics
+    /// If it is not.
+    pub fn assert_was_at_least(&self, view: &View) {
+        let digest = digest(view);
+        let is_state = self.state().digests[view.revision() as usize..].contains(&digest);
+        assert!(is_state, "{view:?} is no state of the store");
+    }
+
     /// Checks, key by key, that a view is the current state.
     ///
     /// # Panics

@@ -14,9 +14,9 @@ pub(super) trait Decode<T>: Send {
     /// What the mirror holds after this read of the store.
     fn read(&mut self, read: View) -> View<T>;
 
-    /// Whether [`read`](Self::read) returns the same map, at no cost.
-    fn shares(&self) -> bool {
-        false
+    /// The same view, if the mirror holds undecoded values. [`read`](Self::read) then returns its map at no cost.
+    fn undecoded<'a>(&self, _view: &'a View<T>) -> Option<&'a View> {
+        None
     }
 }
 
@@ -36,8 +36,8 @@ impl Decode<Raw> for Undecoded {
         read
     }
 
-    fn shares(&self) -> bool {
-        true
+    fn undecoded<'a>(&self, view: &'a View) -> Option<&'a View> {
+        Some(view)
     }
 }
 
@@ -73,6 +73,8 @@ where
             changed: read.changed,
             epoch: read.epoch,
             missing: read.missing,
+            claimed: read.claimed,
+            last_complete: read.last_complete,
         }
     }
 }

@@ -1,19 +1,21 @@
 //! Running a mirror on a thread or in a task.
 
 use std::fmt;
-use std::future::{Future, poll_fn};
+use std::future::{Future, poll_fn, ready};
 use std::mem;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Poll, Waker};
+use std::thread;
 use std::time::Duration;
 
 use super::closer::MirrorCloser;
 use super::decode::{Decode, DecodeWith, Undecoded};
 use super::entry::Raw;
-use super::error::{Health, MirrorEnd, MirrorError};
+use super::error::{Health, MirrorError};
 use super::handle::Mirror;
 use super::options::MirrorOptions;
+use super::signal::DriverSignal;
 use super::snapshot::SnapshotReader;
 use super::step::Step;
 use super::updater::{Phase, Updater};
@@ -22,6 +24,8 @@ use crate::{Backoff, EndReason, Hub, Selector, WatchError};
 
 /// The number of steps after which a task yields.
 const STEPS_PER_POLL: usize = 16;
+/// The pauses of `run` between reads of a store that seems to be behind the engine.
+const STORE_BEHIND: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(2));
 
 /// Keeps a [`Mirror`] up to date while it runs: on a thread with [`run`](Self::run), in a task on any
 /// executor with [`run_async`](Self::run_async), or step by step with [`step`](Self::step). You can mix
@@ -30,12 +34,13 @@ const STEPS_PER_POLL: usize = 16;
 /// - **Lagging:** a slow driver delays neither the publisher nor other watchers. It catches up like a
 ///   [`Watcher`](crate::Watcher), and readers see an older state meanwhile.
 /// - **Dropping** it unregisters its watcher. Readers keep the last state, and every wait returns
-///   [`MirrorEnd::Dropped`].
+///   [`MirrorEnd::Dropped`](super::MirrorEnd::Dropped). If its last read has failed, the mirror
+///   [withdraws](Mirror::view) that state.
 /// - **Closing:** after the publisher is dropped, the driver applies everything published, and then the
 ///   mirror ends.
 /// - **Resets:** after [`Publisher::reset`](crate::Publisher::reset), the driver applies everything
 ///   published, and then the mirror ends. If that would require a reload, the mirror ends immediately,
-///   because the store may already hold the new state.
+///   because the store may already hold the new state. Either way it withdraws its state.
 /// - **Without readers** the driver continues until it is dropped or [closed](Self::closer).
 ///
 /// # When a read of the store fails
@@ -44,6 +49,10 @@ const STEPS_PER_POLL: usize = 16;
 /// registered, and waiting readers keep waiting. The next step retries the read. You decide when and
 /// how often, or leave that to [`run_retrying`](Self::run_retrying). The same applies to a read that is
 /// too old, or older than the current view: see [`MirrorError`].
+///
+/// If the store stays below the last revision of a lag, as a slow replica does, [`run`](Self::run) does not return.
+/// It reads again after pauses of up to 2 s, and [`Mirror::health`] reports the error meanwhile. In
+/// [`run_async`](Self::run_async), a short-lived thread times each pause.
 ///
 /// ```
 /// use kvwatch::mirror::{Mirror, Snapshot, SnapshotRequest};
@@ -208,7 +217,7 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
     /// [`MirrorError::Ended`] if the end is abnormal. After any other error the driver can be run
     /// again.
     pub fn run(&mut self) -> Result<EndReason, MirrorError<R::Error>> {
-        block_on(self.run_async())
+        self.run_blocking(None)
     }
 
     /// The async version of [`run`](Self::run), for any executor. A blocking reader blocks the
@@ -235,11 +244,9 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
     /// # Errors
     /// As [`run`](Self::run).
     pub async fn run_async(&mut self) -> Result<EndReason, MirrorError<R::Error>> {
-        loop {
-            if let Step::Ended(reason) = self.step_async().await? {
-                return Ok(reason);
-            }
-        }
+        let hub = Arc::downgrade(&self.updater.shared().hub);
+        let sleep = |delay| sleep_on_thread(hub.clone(), delay);
+        self.run_sleeping(None, sleep).await
     }
 
     /// Like [`run`](Self::run), but retries a failed read of the store after a delay. When the engine
@@ -250,16 +257,7 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
     /// [`MirrorError::Ended`] if the end is abnormal, or the error of a read that fails after the
     /// engine has ended.
     pub fn run_retrying(&mut self, backoff: Backoff) -> Result<EndReason, MirrorError<R::Error>> {
-        loop {
-            match self.run() {
-                Err(error) if self.can_retry(&error) => {
-                    let deadline = deadline_after(self.delay(backoff, &error));
-                    let mut ended = pin!(self.updater.shared().ended());
-                    block_until(deadline, |cx| ended.as_mut().poll(cx));
-                }
-                ended => return ended,
-            }
-        }
+        self.run_blocking(Some(backoff))
     }
 
     /// The async version of [`run_retrying`](Self::run_retrying). Pass your runtime's `sleep` function
@@ -287,33 +285,59 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
     pub async fn run_retrying_async<S: Future>(
         &mut self,
         backoff: Backoff,
+        sleep: impl FnMut(Duration) -> S,
+    ) -> Result<EndReason, MirrorError<R::Error>> {
+        self.run_sleeping(Some(backoff), sleep).await
+    }
+
+    fn run_blocking(
+        &mut self,
+        backoff: Option<Backoff>,
+    ) -> Result<EndReason, MirrorError<R::Error>> {
+        let shared = Arc::clone(self.updater.shared());
+        // The thread has nothing else to do, so the delay may block it.
+        block_on(self.run_sleeping(backoff, |delay| {
+            let mut ended = pin!(shared.ended());
+            block_until(deadline_after(delay), |cx| ended.as_mut().poll(cx));
+            ready(())
+        }))
+    }
+
+    /// Steps until the end, or until an error that is not retried.
+    async fn run_sleeping<S: Future>(
+        &mut self,
+        backoff: Option<Backoff>,
         mut sleep: impl FnMut(Duration) -> S,
     ) -> Result<EndReason, MirrorError<R::Error>> {
         loop {
-            match self.run_async().await {
-                Err(error) if self.can_retry(&error) => {
-                    let sleep = sleep(self.delay(backoff, &error));
-                    race(self.updater.shared().ended(), sleep).await;
-                }
-                ended => return ended,
-            }
+            let delay = match self.step_async().await {
+                Ok(Step::Ended(reason)) => return Ok(reason),
+                Ok(_) => continue,
+                Err(error) => self.retry_delay(backoff, &error).ok_or(error)?,
+            };
+            race(self.updater.shared().ended(), sleep(delay)).await;
         }
     }
 
-    /// Whether another read can help. Once the engine has ended, a store that fails may be closed.
-    fn can_retry(&self, error: &MirrorError<R::Error>) -> bool {
-        error.is_retryable() && self.updater.shared().hub.end_reason().is_none()
-    }
-
-    /// The time until the next read after this failure.
-    fn delay(&self, backoff: Backoff, error: &MirrorError<R::Error>) -> Duration {
-        let failures = match self.updater.shared().health() {
+    /// The time until the next read after this failure. `None` if the caller gets the error instead.
+    fn retry_delay(
+        &self,
+        backoff: Option<Backoff>,
+        error: &MirrorError<R::Error>,
+    ) -> Option<Duration> {
+        let shared = self.updater.shared();
+        // Once the engine has ended, a store that fails may be closed.
+        if !error.is_retryable() || shared.hub.end_reason().is_some() {
+            return None;
+        }
+        let backoff = backoff.or(self.updater.is_store_behind().then_some(STORE_BEHIND))?;
+        let failures = match shared.health() {
             Health::Failing { reads, .. } => reads,
             _ => 1,
         };
         let delay = backoff.delay(failures);
         tracing::warn!(%error, failures, ?delay, "a mirror could not read its store");
-        delay
+        Some(delay)
     }
 
     /// Runs one step, blocking the thread: waits until there is something to do, then reads the
@@ -365,15 +389,20 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
     /// # Errors
     /// As [`run`](Self::run).
     pub fn try_step(&mut self) -> Result<Step, MirrorError<R::Error>> {
-        match self.updater.phase {
-            Phase::Reading { .. } => self.step(),
-            _ => poll_published(
-                &mut self.updater,
-                Waker::noop(),
-                |updater| Some(&mut updater.watcher),
-                Updater::poll_following,
-            )
-            .unwrap_or(Ok(Step::Idle)),
+        loop {
+            let step = match self.updater.phase {
+                Phase::Reading { at_least } => block_on(self.updater.read_store(at_least))?,
+                _ => poll_published(
+                    &mut self.updater,
+                    Waker::noop(),
+                    |updater| Some(&mut updater.watcher),
+                    Updater::poll_following,
+                )
+                .unwrap_or(Ok(Some(Step::Idle)))?,
+            };
+            if let Some(step) = step {
+                return Ok(step);
+            }
         }
     }
 
@@ -429,10 +458,22 @@ async fn yield_now() {
     .await;
 }
 
-impl<R, T> Drop for MirrorDriver<R, T> {
-    fn drop(&mut self) {
-        self.updater.shared().end(MirrorEnd::Dropped);
-    }
+/// A timer for `run_async`, which knows no runtime. If no thread can be started, it completes at once.
+async fn sleep_on_thread(hub: Weak<Hub>, delay: Duration) {
+    let elapsed = Arc::new(DriverSignal::new(hub));
+    let timer = Arc::clone(&elapsed);
+    let sleeping = thread::Builder::new().spawn(move || {
+        thread::sleep(delay);
+        timer.close();
+    });
+    poll_fn(|cx| {
+        if sleeping.is_err() || elapsed.register(cx.waker()) {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
+    })
+    .await;
 }
 
 impl<R, T> fmt::Debug for MirrorDriver<R, T> {

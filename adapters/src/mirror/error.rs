@@ -9,8 +9,9 @@ use crate::{EndReason, MAX_REVISION, Revision, Selector, WatchError};
 /// The error returned by a step of a [`MirrorDriver`](super::MirrorDriver).
 ///
 /// Every error except [`Ended`](Self::Ended) leaves the driver unchanged: readers keep the last state,
-/// waiting readers keep waiting, the watcher stays registered, and the next step retries. The driver
-/// adds no delay between attempts.
+/// waiting readers keep waiting, the watcher stays registered, and the next step retries. A step
+/// adds no delay between attempts. If you drop the driver instead, the mirror
+/// [withdraws its view](super::Mirror::view).
 ///
 /// `E` is the reader's [`Error`](super::SnapshotReader::Error).
 ///
@@ -39,7 +40,8 @@ pub enum MirrorError<E> {
         revision: Revision,
         /// The lowest revision at which a read always succeeds.
         at_least: Revision,
-        /// The oldest revision from which events are available. `None` if the engine has stopped.
+        /// The oldest revision from which events are available. `None` if the engine has stopped, or if the
+        /// store counts ahead of the engine, so that the first missing event is unknown.
         oldest: Option<Revision>,
     },
     /// The read is older than the state that readers see.
@@ -68,6 +70,11 @@ impl<E> MirrorError<E> {
     }
 }
 
+/// A store that seems to be behind is either a slow replica, or has other revisions than its engine.
+const COUNT_ALIKE: &str = "If the store counts differently from the engine, start the engine at the \
+    store's revision and pass the store's revision to each publish. Call `Permit::abort` for a write \
+    that committed nothing, and do not call `lost` for a commit that never happened";
+
 impl<E: fmt::Display> fmt::Display for MirrorError<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -84,15 +91,16 @@ impl<E: fmt::Display> fmt::Display for MirrorError<E> {
                 )?;
                 match oldest {
                     Some(oldest) => {
-                        write!(f, "; events are available from revision {oldest} on")
+                        write!(f, "; events are available from revision {oldest} on")?;
                     }
-                    None => f.write_str("; no older events are available"),
+                    None => f.write_str("; no older events are available")?,
                 }
+                write!(f, ". {COUNT_ALIKE}")
             }
             Self::WentBack { revision, applied } => write!(
                 f,
                 "the store was read at revision {revision}, but the mirror already shows revision \
-                 {applied} and must not go back"
+                 {applied} and must not go back. {COUNT_ALIKE}"
             ),
             Self::Revision { revision } => write!(
                 f,
@@ -195,7 +203,8 @@ impl From<WatchError> for WatchStateError {
 }
 
 /// Why a mirror is no longer kept up to date, as returned by
-/// [`Mirror::end_reason`](super::Mirror::end_reason). The last state stays readable.
+/// [`Mirror::end_reason`](super::Mirror::end_reason). The last state stays readable, unless the mirror has
+/// [withdrawn](super::Mirror::view) it.
 ///
 /// ```
 /// # use kvwatch::{Builder, Selector};

@@ -23,6 +23,7 @@ use crate::{Hub, Revision, Selector};
 /// - **After the driver has ended** or was dropped, the last state stays readable.
 ///   [`end_reason`](Self::end_reason) returns the reason, and a wait for a later revision returns
 ///   [`MirrorWaitError::Closed`].
+/// - **If that state is known to be wrong,** the mirror withdraws it: see [`view`](Self::view).
 ///
 /// ```
 /// use kvwatch::mirror::{Mirror, MirrorEnd, Snapshot, SnapshotRequest, Step};
@@ -70,6 +71,11 @@ impl<T> Mirror<T> {
 
     /// Returns the current state, or `None` until the initial read completes. To wait for that read,
     /// wait for revision 0.
+    ///
+    /// It returns `None` again, and every wait fails, once the state is wrong and nothing will repair it:
+    ///
+    /// - The driver was dropped after a failed reload, so the state lacks events.
+    /// - The store was [reset](crate::Publisher::reset), so the state may hold rows that the store has lost.
     ///
     /// ```
     /// # use kvwatch::{Builder, Selector};

@@ -22,6 +22,8 @@ pub struct MirrorOptions {
     capacity: Option<usize>,
     capacity_bytes: Option<usize>,
     pub(super) past_views: usize,
+    /// No end withdraws the view. A source's mirror sets this, because its status marks the state as stale.
+    pub(super) keeps_view: bool,
 }
 
 impl MirrorOptions {
@@ -71,6 +73,11 @@ impl MirrorOptions {
     /// ```
     pub fn past_views(mut self, states: usize) -> Self {
         self.past_views = states;
+        self
+    }
+
+    pub(crate) fn keep_view(mut self) -> Self {
+        self.keeps_view = true;
         self
     }
 

@@ -26,8 +26,12 @@ pub(super) struct Shared<T> {
 }
 
 struct State<T> {
-    /// The state that readers see. `None` before the first read of the store.
+    /// The state that readers see. `None` before the first read of the store, and once it is withdrawn.
     view: Option<View<T>>,
+    /// The revision of the last view, even if that is withdrawn.
+    applied: Option<Revision>,
+    /// The view was withdrawn, or the first read will never succeed.
+    is_withdrawn: bool,
     past: PastViews<T>,
     /// The store is read again, because the view lacks events.
     is_resyncing: bool,
@@ -85,7 +89,7 @@ impl<T> State<T> {
         self.end.map(|end| {
             Err(MirrorWaitError::Closed {
                 wanted: wanted.revision(),
-                applied: self.view.as_ref().map(View::revision),
+                applied: self.applied,
                 end,
             })
         })
@@ -109,6 +113,8 @@ impl<T> Shared<T> {
             selector,
             state: Mutex::new(State {
                 view: None,
+                applied: None,
+                is_withdrawn: false,
                 past: PastViews::new(past_views),
                 is_resyncing: false,
                 failing: None,
@@ -129,6 +135,10 @@ impl<T> Shared<T> {
 
     pub(super) fn has_view(&self) -> bool {
         self.state.lock().view.is_some()
+    }
+
+    pub(super) fn is_withdrawn(&self) -> bool {
+        self.state.lock().is_withdrawn
     }
 
     /// The state at a revision, if it is the current one or one of the past views.
@@ -226,6 +236,7 @@ impl<T> Shared<T> {
         } else {
             BTreeMap::new()
         };
+        state.applied = Some(view.revision);
         let old = state.view.replace(view);
         let removed = state.past.add(past);
         let failing = state.failing.take();
@@ -253,15 +264,25 @@ impl<T> Shared<T> {
         drop(old);
     }
 
-    /// Records the end, unless one is recorded, and wakes every reader that waits.
-    pub(super) fn end(&self, end: MirrorEnd) {
+    /// Records the end, unless one is recorded, and wakes every reader that waits. If `withdraws` is set, readers
+    /// lose all views in the same step.
+    pub(super) fn end(&self, end: MirrorEnd, withdraws: bool) {
         let mut state = self.state.lock();
-        state.end.get_or_insert(end);
+        if state.end.is_some() {
+            return;
+        }
+        state.end = Some(end);
+        state.is_withdrawn = withdraws;
+        let withdrawn = withdraws.then(|| {
+            let past = mem::replace(&mut state.past, PastViews::new(0));
+            (state.view.take(), past)
+        });
         let readers = mem::take(&mut state.readers);
         let change_readers = mem::take(&mut state.change_readers);
         drop(state);
         self.hub
             .wake(readers.into_values().chain(change_readers.into_values()));
+        drop(withdrawn);
     }
 
     /// Completes with the reason once the mirror was asked to end, or the engine has ended.

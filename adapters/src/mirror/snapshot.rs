@@ -184,6 +184,9 @@ impl SnapshotRequest {
     /// above it. A store that makes each change readable before publishing it is already at this
     /// revision. A replica may have to wait for it. An older read succeeds only if the history or the
     /// [`Replay`](crate::Replay) source still holds the events after it.
+    ///
+    /// A store that is read through a replica must publish under its own revisions. Otherwise it may count ahead of the
+    /// engine, and an old read then looks like a current one.
     #[must_use]
     pub fn at_least(&self) -> Revision {
         self.at_least

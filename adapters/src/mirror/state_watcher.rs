@@ -5,6 +5,8 @@ use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use kvwatch_core::Numbering;
+
 use super::error::{MirrorEnd, MirrorWaitError, WatchStateError};
 use super::handle::{Applied, Mirror};
 use super::view::View;
@@ -51,7 +53,8 @@ pub enum StateEvent {
 ///   longer has the next event, it gets the whole state again.
 /// - **Dropping** it unregisters its watcher. The mirror continues.
 /// - **The mirror's driver:** a new state must wait for the driver, but changes need not. If the driver
-///   was dropped and a new state is needed, the watcher ends with [`EndReason::Closed`].
+///   was dropped and a new state is needed, the watcher ends with [`EndReason::Closed`]. If it was
+///   dropped after a failed read of the store, the watcher ends with [`EndReason::Failed`] instead.
 /// - **Closing:** after the publisher is dropped, everything published is delivered, and then the end.
 ///
 /// ```
@@ -119,12 +122,22 @@ impl StateWatcher {
     /// Polls for the next state or change. Its error is never a lag.
     fn poll_item(&mut self, cx: &mut Context<'_>) -> Poll<Result<StateEvent, RecvError>> {
         let revision = match ready!(self.changes.poll(cx)).map_err(RecvError::Closed)? {
+            Next::Change(event) if self.state_contains(&event) => {
+                self.changes.delivered(self.changes.claimed);
+                return self.poll_item(cx);
+            }
             Next::Change(event) => return Poll::Ready(Ok(StateEvent::Change(event))),
             Next::State(revision) => revision,
         };
         let wait = || self.mirror.wait_for_async(revision);
         let loaded = ready!(Pin::new(self.loading.get_or_insert_with(wait)).poll(cx));
         Poll::Ready(self.load(loaded).map(StateEvent::State))
+    }
+
+    /// Whether the state was read before the first publish, which has now shown that its number was right.
+    fn state_contains(&self, event: &Event) -> bool {
+        event.revision() <= self.changes.claimed
+            && self.mirror.shared.hub.numbering() == Numbering::Store
     }
 
     pub(crate) fn watcher(&mut self) -> Option<&mut Watcher> {
@@ -140,6 +153,7 @@ impl StateWatcher {
             Ok(view) => {
                 self.loading = None;
                 self.changes.delivered(view.revision());
+                self.changes.claimed = view.claimed;
                 Ok(if *self.selector() == self.mirror.shared.selector {
                     view
                 } else {
@@ -150,6 +164,9 @@ impl StateWatcher {
                 end: MirrorEnd::Watch(reason),
                 ..
             }) => Err(RecvError::Closed(reason)),
+            Err(_) if self.mirror.shared.is_withdrawn() => {
+                Err(RecvError::Closed(EndReason::Failed))
+            }
             Err(_) => Err(RecvError::Closed(EndReason::Closed)),
         }
     }

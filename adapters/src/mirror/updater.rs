@@ -13,6 +13,9 @@
 //!
 //! No event is applied twice: events up to the revision of the view are skipped.
 //!
+//! Both rules need the read's place among the events. If the engine assigns the revisions, that place is
+//! unknown, and the read must first [catch up](super::catch_up). It does so at the start of the following phase.
+//!
 //! A lag that heals needs no read, if the view stands right before it: the next transaction brings
 //! the difference. Until that is applied the view keeps its revision, because no state within the
 //! lag is known. A view that was read within the lag is read again.
@@ -21,25 +24,29 @@
 //! the engine before the store is put back to another state, so a read is discarded if the engine
 //! has ended for that reason. After a shutdown the store goes on, and so does the read.
 
+mod reading;
+
 use std::future::{Future, poll_fn};
-use std::mem;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::thread;
 
+use super::catch_up::CatchUp;
 use super::decode::Decode;
-use super::error::{MirrorEnd, MirrorError};
+use super::error::{Health, MirrorEnd, MirrorError};
 use super::options::MirrorOptions;
 use super::past::PastView;
 use super::shared::Shared;
-use super::snapshot::{Snapshot, SnapshotReader, SnapshotRequest};
+use super::snapshot::SnapshotReader;
 use super::step::Step;
 use super::view::View;
+use super::within::WithinCheck;
 use crate::poll_budget::reads_a_step;
-use crate::{
-    EndReason, Hub, Lagged, MAX_REVISION, Reached, RecvError, Revision, Selector, WatchError,
-    Watcher,
-};
+use crate::{EndReason, Hub, Lagged, Reached, RecvError, Revision, Selector, WatchError, Watcher};
+
+/// The result of a step, or `None` if the work has no news for the caller yet.
+pub(super) type Outcome<R> = Result<Option<Step>, MirrorError<<R as SnapshotReader>::Error>>;
 
 /// Reads the store, follows the watcher and shows the result to readers.
 pub(super) struct Updater<R, T> {
@@ -50,7 +57,13 @@ pub(super) struct Updater<R, T> {
     shared: Arc<Shared<T>>,
     /// The state that readers see, and that the next step changes.
     pub(super) view: View<T>,
+    /// Whether readers have got a first state.
+    has_state: bool,
     pub(super) phase: Phase,
+    /// A read that readers do not see yet.
+    catch_up: Option<CatchUp<T>>,
+    reads: Reads,
+    within: WithinCheck,
     /// The revision of the transaction that heals the last lag, until it is applied.
     healing: Option<Revision>,
     /// The dispatch of the lowest revision that a reader waits for. The watcher does not report
@@ -58,9 +71,22 @@ pub(super) struct Updater<R, T> {
     dispatched: Option<(Revision, Reached)>,
 }
 
+/// What earlier reads have shown about the store's revisions.
+#[derive(Default)]
+struct Reads {
+    /// The number of the last read was too high for any commit that the engine can know.
+    counts_ahead: bool,
+    /// The number of the last read, if it was trusted although the hub had not reached it.
+    trusted_ahead: Option<Revision>,
+    /// The highest `at_least` for which an older read has replaced the watcher.
+    rewound_for: Revision,
+    /// The last read was refused because the store seems to be behind.
+    is_behind: bool,
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Phase {
-    Reading { at_least: Revision, first: bool },
+    Reading { at_least: Revision },
     Following,
     Ended(EndReason),
 }
@@ -84,10 +110,11 @@ impl<R: SnapshotReader, T> Updater<R, T> {
             decode,
             shared: Arc::new(shared),
             view: View::empty(0),
-            phase: Phase::Reading {
-                at_least,
-                first: true,
-            },
+            has_state: false,
+            phase: Phase::Reading { at_least },
+            catch_up: None,
+            reads: Reads::default(),
+            within: WithinCheck::default(),
             healing: None,
             dispatched: None,
         })
@@ -95,97 +122,15 @@ impl<R: SnapshotReader, T> Updater<R, T> {
 
     /// Waits until there is something to do, and does it. Cancel safe.
     pub(super) async fn step(&mut self) -> Result<Step, MirrorError<R::Error>> {
-        match self.phase {
-            Phase::Reading { at_least, first } => self.read_store(at_least, first).await,
-            _ => poll_fn(|cx| self.poll_following(cx)).await,
-        }
-    }
-
-    /// Reads the store, unless the mirror must end before the read does.
-    async fn read_store(
-        &mut self,
-        at_least: Revision,
-        first: bool,
-    ) -> Result<Step, MirrorError<R::Error>> {
-        if !first {
-            self.shared.start_resync();
-        }
-        let mut request = SnapshotRequest::new(self.shared.selector.clone(), at_least);
-        request.has_state = !first;
-        let read = {
-            let mut interrupted = pin!(self.shared.interrupted());
-            match poll_fn(|cx| Poll::Ready(interrupted.as_mut().poll(cx))).await {
-                Poll::Ready(reason) => Err(reason),
-                Poll::Pending => {
-                    let mut reading = pin!(self.reader.read(request));
-                    poll_fn(|cx| {
-                        // Polled first, because it may block the thread. The store may be put back to
-                        // another state meanwhile.
-                        let read = reading.as_mut().poll(cx);
-                        match interrupted.as_mut().poll(cx) {
-                            Poll::Ready(reason) => Poll::Ready(Err(reason)),
-                            Poll::Pending => read.map(Ok),
-                        }
-                    })
-                    .await
-                }
+        loop {
+            let step = match self.phase {
+                Phase::Reading { at_least } => self.read_store(at_least).await?,
+                _ => poll_fn(|cx| self.poll_following(cx)).await?,
+            };
+            if let Some(step) = step {
+                return Ok(step);
             }
-        };
-        let read = match read {
-            Ok(read) => read,
-            Err(reason) => return self.end(reason),
-        };
-        let installed = read
-            .map_err(MirrorError::Read)
-            .and_then(|snapshot| self.install(snapshot, at_least));
-        if let Err(error) = installed {
-            self.shared.read_failed(error.to_string());
-            return Err(error);
         }
-        let revision = self.view.revision;
-        Ok(if first {
-            Step::Loaded { revision }
-        } else {
-            Step::Resynced { revision }
-        })
-    }
-
-    /// Shows a snapshot to readers, if it is not older than their view and connects to a watcher.
-    fn install(
-        &mut self,
-        snapshot: Snapshot,
-        at_least: Revision,
-    ) -> Result<(), MirrorError<R::Error>> {
-        let revision = snapshot.revision();
-        // 0 before the first read.
-        let applied = self.view.revision;
-        if revision > MAX_REVISION {
-            return Err(MirrorError::Revision { revision });
-        }
-        if revision < applied {
-            return Err(MirrorError::WentBack { revision, applied });
-        }
-        if revision < at_least {
-            self.watcher = self.watch_after(revision, at_least)?;
-        }
-        let is_first = matches!(self.phase, Phase::Reading { first: true, .. });
-        let mut read = snapshot.into_view().into_matching(&self.shared.selector);
-        if !is_first {
-            read = self.view.keep_missing(read);
-        }
-        // If this panics, the next step reads the store again.
-        let view = self.decode.read(read);
-        self.phase = Phase::Following;
-        self.healing = None;
-        let old = mem::replace(&mut self.view, view);
-        // Before the first read nothing was known.
-        let past = if is_first { None } else { Some(old) };
-        let past = past.map(|view| PastView {
-            upto: view.revision,
-            view,
-        });
-        self.show(Vec::from_iter(past));
-        Ok(())
     }
 
     /// Shows the view to readers, with the states before it that were not shown.
@@ -198,45 +143,24 @@ impl<R: SnapshotReader, T> Updater<R, T> {
         self.shared.set_view(self.view.clone(), past);
     }
 
-    /// Registers a watcher that starts right after a read that is older than the current watcher.
-    fn watch_after(
-        &self,
-        revision: Revision,
-        at_least: Revision,
-    ) -> Result<Watcher, MirrorError<R::Error>> {
-        let options = self.options.watch_options().start_revision(revision + 1);
-        let stale = |oldest| MirrorError::Stale {
-            revision,
-            at_least,
-            oldest,
-        };
-        match self.shared.hub.watch_with(&self.shared.selector, options) {
-            Ok(watcher) => Ok(watcher),
-            Err(WatchError::Compacted { oldest, .. }) => Err(stale(Some(oldest))),
-            Err(WatchError::Closed(_)) => Err(stale(None)),
-            Err(refused) => Err(MirrorError::Watch(refused)),
-        }
-    }
-
-    /// One step of the phases following and ended.
-    pub(super) fn poll_following(
-        &mut self,
-        cx: &mut Context<'_>,
-    ) -> Poll<Result<Step, MirrorError<R::Error>>> {
+    /// One step of the phases following and ended. Returns `None` if the store must be read first.
+    pub(super) fn poll_following(&mut self, cx: &mut Context<'_>) -> Poll<Outcome<R>> {
         loop {
-            if let Phase::Ended(reason) = self.phase {
-                return Poll::Ready(Step::ended(reason));
+            match self.phase {
+                Phase::Ended(reason) => return Poll::Ready(Step::ended(reason).map(Some)),
+                Phase::Reading { .. } => return Poll::Ready(Ok(None)),
+                Phase::Following => {}
             }
             if self.shared.driver.register(cx.waker()) {
-                return Poll::Ready(self.end(EndReason::Closed));
+                return Poll::Ready(self.end(EndReason::Closed).map(Some));
             }
             let polled = self.watcher.poll_ready(cx);
-            if polled.is_pending() {
-                self.advance_to_progress();
-                self.poll_dispatched(cx);
-            }
-            if let Some(step) = self.receive(ready!(polled)) {
-                return Poll::Ready(step);
+            let step = match self.catch_up.take() {
+                Some(catch_up) => ready!(self.poll_catch_up(catch_up, polled, cx))?,
+                None => ready!(self.receive(polled, cx))?,
+            };
+            if step.is_some() {
+                return Poll::Ready(Ok(step));
             }
             if reads_a_step(&self.watcher) {
                 // The store was read for long, and the watcher may stand far behind it.
@@ -249,16 +173,25 @@ impl<R: SnapshotReader, T> Updater<R, T> {
     /// Handles what the watcher reports. `None` if all of it was applied before.
     fn receive(
         &mut self,
-        polled: Result<(), RecvError>,
-    ) -> Option<Result<Step, MirrorError<R::Error>>> {
-        match polled {
-            Ok(()) => self.apply_batch().map(Ok),
-            Err(RecvError::Lagged(lagged)) => self.handle_lag(lagged).map(Ok),
+        polled: Poll<Result<(), RecvError>>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Outcome<R>> {
+        let Poll::Ready(polled) = polled else {
+            self.advance_to_progress();
+            self.poll_dispatched(cx);
+            return Poll::Pending;
+        };
+        self.check_numbering();
+        Poll::Ready(match polled {
+            // The events stay in the watcher until the store is read.
+            Ok(()) if matches!(self.phase, Phase::Reading { .. }) => Ok(None),
+            Ok(()) => Ok(self.apply_batch()),
+            Err(RecvError::Lagged(lagged)) => Ok(self.handle_lag(lagged)),
             Err(RecvError::Closed(reason)) => {
                 self.advance_to_progress();
-                Some(self.end(reason))
+                self.end(reason).map(Some)
             }
-        }
+        })
     }
 
     fn handle_lag(&mut self, lagged: Lagged) -> Option<Step> {
@@ -267,13 +200,10 @@ impl<R: SnapshotReader, T> Updater<R, T> {
         if known <= self.view.revision {
             return None;
         }
-        if lagged.heals && self.view.revision < lagged.first {
+        if lagged.heals && self.view.revision.max(self.view.claimed) < lagged.first {
             self.healing = Some(known);
         } else {
-            self.phase = Phase::Reading {
-                at_least: known,
-                first: false,
-            };
+            self.phase = Phase::Reading { at_least: known };
         }
         Some(Step::Lagged(lagged))
     }
@@ -284,9 +214,11 @@ impl<R: SnapshotReader, T> Updater<R, T> {
         let batch = self.watcher.try_recv_batch().ok()?;
         let known = self.view.revision;
         if !keeps_past
-            && self.decode.shares()
             && batch.last_revision() > known
-            && let Some(view) = stores_own_state(&self.reader, &self.shared, batch.last_revision())
+            && let Some(shown) = self.decode.undecoded(&self.view)
+            && let Some(view) =
+                stores_own_state(&self.reader, &self.shared.hub, batch.last_revision())
+            && self.within.is_within(&view, shown, &self.shared.selector)
         {
             let events = batch.iter().filter(|it| it.revision() > known).count();
             let revision = view.revision;
@@ -299,7 +231,6 @@ impl<R: SnapshotReader, T> Updater<R, T> {
         // If decoding panics, the batch is lost, and the next step reads the store again.
         self.phase = Phase::Reading {
             at_least: batch.last_revision(),
-            first: false,
         };
         let mut view = self.view.clone();
         let mut events = 0;
@@ -364,13 +295,7 @@ impl<R: SnapshotReader, T> Updater<R, T> {
     /// revision that the selector does not match too. The watcher holds no event at this point.
     fn poll_dispatched(&mut self, cx: &mut Context<'_>) {
         while let Some(wanted) = self.shared.lowest_wanted() {
-            let (_, dispatched) = match self.dispatched.take() {
-                Some(waiting) if waiting.0 == wanted => self.dispatched.insert(waiting),
-                _ => self
-                    .dispatched
-                    .insert((wanted, self.shared.hub.wait_for_async(wanted))),
-            };
-            if Pin::new(dispatched).poll(cx).is_pending() {
+            if self.poll_reached(wanted, cx).is_pending() {
                 return;
             }
             self.advance_to_progress();
@@ -382,11 +307,26 @@ impl<R: SnapshotReader, T> Updater<R, T> {
         self.dispatched = None;
     }
 
+    /// Polls until a revision is dispatched, or the engine has ended.
+    fn poll_reached(&mut self, wanted: Revision, cx: &mut Context<'_>) -> Poll<()> {
+        let (_, dispatched) = match self.dispatched.take() {
+            Some(waiting) if waiting.0 == wanted => self.dispatched.insert(waiting),
+            _ => self
+                .dispatched
+                .insert((wanted, self.shared.hub.wait_for_async(wanted))),
+        };
+        let _ended = ready!(Pin::new(dispatched).poll(cx));
+        self.dispatched = None;
+        Poll::Ready(())
+    }
+
     fn end(&mut self, reason: EndReason) -> Result<Step, MirrorError<R::Error>> {
         self.phase = Phase::Ended(reason);
         self.dispatched = None;
         self.watcher.close();
-        self.shared.end(MirrorEnd::Watch(reason));
+        // After a reset, the view may hold rows that the store has lost.
+        let withdraws = reason == EndReason::SourceReset && !self.options.keeps_view;
+        self.shared.end(MirrorEnd::Watch(reason), withdraws);
         Step::ended(reason)
     }
 }
@@ -395,17 +335,35 @@ impl<R, T> Updater<R, T> {
     pub(super) fn shared(&self) -> &Arc<Shared<T>> {
         &self.shared
     }
+
+    /// Whether the last read was refused because the store seems to be behind the engine.
+    pub(super) fn is_store_behind(&self) -> bool {
+        self.reads.is_behind
+    }
 }
 
-/// The state that the store keeps in memory, if the mirror can show it as it is.
-fn stores_own_state<T>(
-    reader: &impl SnapshotReader,
-    shared: &Shared<T>,
-    at_least: Revision,
-) -> Option<View> {
-    let (view, hub) = (reader.in_memory()?.into_view(), &shared.hub);
+impl<R, T> Drop for Updater<R, T> {
+    fn drop(&mut self) {
+        // A panic of the reader or the decoder leaves this phase behind.
+        let has_panicked = thread::panicking() && matches!(self.phase, Phase::Reading { .. });
+        let has_failed = has_panicked || matches!(self.shared.health(), Health::Failing { .. });
+        let is_reset = self.shared.hub.end_reason() == Some(EndReason::SourceReset);
+        let withdraws = (has_failed || is_reset) && !self.options.keeps_view;
+        if withdraws && has_failed {
+            tracing::error!(
+                "a mirror has no state, because its driver was dropped after a failed read"
+            );
+        }
+        self.shared.end(MirrorEnd::Dropped, withdraws);
+    }
+}
+
+/// The state that the store keeps in memory, if it is at a published revision of `at_least` or later.
+fn stores_own_state(reader: &impl SnapshotReader, hub: &Hub, at_least: Revision) -> Option<View> {
+    // Read first: a store that counts ahead could otherwise give a state the number of a later publish.
+    let published = hub.revision();
+    let view = reader.in_memory()?.into_view();
     // The hub must accept the view's bookmark. Once it has ended, the state may belong to another history.
-    let is_published =
-        (at_least..=hub.revision()).contains(&view.revision) && hub.end_reason().is_none();
-    (is_published && view.is_within(&shared.selector)).then_some(view)
+    let is_published = (at_least..=published).contains(&view.revision);
+    (is_published && hub.end_reason().is_none()).then_some(view)
 }

@@ -39,6 +39,10 @@ pub struct View<T = Raw> {
     /// The engine's, once a mirror shows the view.
     pub(super) epoch: u64,
     pub(super) missing: Option<Arc<Selector>>,
+    /// The revision that the last read of the store claimed, if the mirror could not trust it. Otherwise 0.
+    pub(super) claimed: Revision,
+    /// After [`apply`](View::apply), the revision before the transaction that may still be incomplete.
+    pub(super) last_complete: Option<Revision>,
 }
 
 impl<T> Clone for View<T> {
@@ -59,6 +63,8 @@ impl<T> View<T> {
             changed: revision,
             epoch: 0,
             missing: None,
+            claimed: 0,
+            last_complete: None,
         }
     }
 
@@ -71,7 +77,7 @@ impl<T> View<T> {
     }
 
     /// The revision of this state. The view contains every event up to that revision and no later
-    /// one.
+    /// one. If the engine assigns the revisions, a view that was just read [may be newer](super#what-readers-see).
     ///
     /// ```
     /// # let mut snapshot = kvwatch::mirror::Snapshot::at(7);
@@ -87,6 +93,9 @@ impl<T> View<T> {
     /// The position of this state in the engine's history. A watch that starts
     /// [after](crate::WatchOptions::after) it delivers every later change. A view built directly from a
     /// snapshot has epoch 0.
+    ///
+    /// After [`apply`](View::apply), the bookmark stays before the event's transaction, because the view cannot tell
+    /// whether that transaction has more events. A watch from there repeats the transaction.
     ///
     /// ```
     /// # use kvwatch::{Builder, Change, Selector, WatchOptions};
@@ -106,7 +115,7 @@ impl<T> View<T> {
     pub fn bookmark(&self) -> Bookmark {
         Bookmark {
             epoch: self.epoch,
-            revision: self.revision,
+            revision: self.last_complete.unwrap_or(self.revision),
         }
     }
 
@@ -265,6 +274,15 @@ impl<T> View<T> {
         self.map.range(start, end)
     }
 
+    /// The lowest key that `selector` does not match. It is the first of all keys, or it follows a part.
+    pub(super) fn key_outside(&self, selector: &Selector) -> Option<&Bytes> {
+        let mut gaps = std::iter::once(Vec::new()).chain(selector.parts().filter_map(end_of));
+        gaps.find_map(|start| {
+            let (key, _) = self.map.iter_from(&start).next()?;
+            (!selector.matches(key)).then_some(key)
+        })
+    }
+
     /// The keys that a part of a selector matches.
     pub(super) fn part<'a>(
         &'a self,
@@ -289,20 +307,10 @@ impl<T> Default for View<T> {
 }
 
 impl View {
-    /// Whether `selector` matches every key. The lowest key that it misses is the first of all, or follows a part.
-    pub(super) fn is_within(&self, selector: &Selector) -> bool {
-        let mut gaps = std::iter::once(Vec::new()).chain(selector.parts().filter_map(end_of));
-        gaps.all(|start| {
-            self.map
-                .iter_from(&start)
-                .next()
-                .is_none_or(|(key, _)| selector.matches(key))
-        })
-    }
-
     /// Applies an event, and advances the view to its revision. A consumer of a
     /// [`StateWatcher`](super::StateWatcher) can use this to keep the state that matches its last
-    /// event. Apply all events of a transaction before you read.
+    /// event. Apply all events of a transaction before you read. The [`bookmark`](Self::bookmark) stays before the
+    /// event's transaction.
     ///
     /// ```
     /// use kvwatch::mirror::View;
@@ -317,6 +325,10 @@ impl View {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn apply(&mut self, event: EventRef<'_>) {
+        if event.revision() != self.revision {
+            // The event begins a transaction, so the previous transaction is complete.
+            self.last_complete = Some(self.revision.min(event.revision().saturating_sub(1)));
+        }
         self.revision = event.revision();
         self.changed = event.revision();
         match pack_event(event) {
@@ -327,7 +339,7 @@ impl View {
 
     /// This state without the keys that `selector` does not match.
     pub(super) fn into_matching(self, selector: &Selector) -> Self {
-        if self.is_within(selector) {
+        if self.key_outside(selector).is_none() {
             return self;
         }
         // The hub has accepted the selector, so its parts are sorted and disjoint.

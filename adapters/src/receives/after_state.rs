@@ -20,6 +20,8 @@ pub struct AfterState {
     watcher: Watcher,
     /// The revision of the last state.
     state: Revision,
+    /// The last state may contain commits up to this revision, although its own revision is lower.
+    pub(crate) claimed: Revision,
     /// The lowest revision of a state that must precede any further event.
     needed: Option<Revision>,
     /// The bookmark while the consumer lacks a state. The watcher's own has moved on.
@@ -43,6 +45,7 @@ impl AfterState {
     pub fn resuming(watcher: Watcher) -> Self {
         Self {
             state: watcher.start_revision() - 1,
+            claimed: 0,
             watcher,
             needed: None,
             held: None,
@@ -86,7 +89,7 @@ impl AfterState {
     fn handle_lag(&mut self, lagged: Lagged) {
         // The lowest revision of a state that needs no event of the lag.
         let known = lagged.last + u64::from(lagged.heals);
-        let is_healed = lagged.heals && self.state < lagged.first;
+        let is_healed = lagged.heals && self.state.max(self.claimed) < lagged.first;
         if known > self.state && !is_healed {
             self.needs_state(lagged.first - 1, known);
         }

@@ -13,7 +13,7 @@ use super::handle::Source;
 use super::observed::Observed;
 use super::reader::SourceReader;
 use super::status::{SourceError, Status};
-use crate::mirror::{Mirror, MirrorDriver, MirrorError, Step, View};
+use crate::mirror::{Mirror, MirrorDriver, MirrorError, MirrorOptions, Step, View};
 use crate::thread_waker::{block_on, block_until, deadline_after, race};
 use crate::{Backoff, Hub, Selector, WatchError};
 
@@ -93,7 +93,7 @@ impl Source {
         selector: impl Into<Selector>,
     ) -> Result<(SourceMirror, SourceMirrorDriver), WatchError> {
         let (hub, keys) = (self.hub(), selector.into());
-        let (mirror, driver) = match Mirror::watch(&hub, keys.clone(), self.reader()) {
+        let (mirror, driver) = match self.mirror_hub(&hub, keys.clone()) {
             Err(WatchError::Closed(_)) => (None, None),
             watched => watched.map(Some)?.unzip(),
         };
@@ -116,6 +116,15 @@ impl Source {
             driver,
         };
         Ok((handle, driver))
+    }
+
+    /// Mirrors one hub. Readers keep its last state while the next hub's state is read.
+    fn mirror_hub(
+        &self,
+        hub: &Hub,
+        keys: Selector,
+    ) -> Result<(Mirror, MirrorDriver<SourceReader>), WatchError> {
+        Mirror::watch_with(hub, keys, MirrorOptions::new().keep_view(), self.reader())
     }
 }
 
@@ -390,8 +399,8 @@ impl SourceMirrorDriver {
         let driver = match &mut self.driver {
             Some(driver) => driver,
             none => {
-                let (keys, reader) = (self.shared.keys.clone(), self.shared.source.reader());
-                let watched = Mirror::watch(&self.hub, keys, reader);
+                let keys = self.shared.keys.clone();
+                let watched = self.shared.source.mirror_hub(&self.hub, keys);
                 none.insert(watched.map_err(MirrorError::Watch)?.1)
             }
         };

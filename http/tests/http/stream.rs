@@ -179,7 +179,8 @@ async fn accepts_only_bookmarks_that_it_has_reached() {
 
 #[tokio::test]
 async fn accepts_a_state_ahead_of_its_hub() {
-    let (_publisher, hub) = Builder::new().epoch(1).spawn().unwrap();
+    let (mut publisher, hub) = Builder::new().epoch(1).spawn().unwrap();
+    publisher.publish_transactions([(1, [])]).unwrap();
     let read = |_| Ok::<_, Infallible>(Snapshot::at(5));
     let (mirror, mut driver) = Mirror::watch(&hub, "a", read).unwrap();
     driver.step().unwrap();
