@@ -9,12 +9,16 @@
 //! | `kvwatch_notes` | rows that a `REPLACE` may delete |
 //! | `kvwatch_spare_TABLE` | no rows. Its columns stand in for dropped ones |
 
+pub(crate) mod cascades;
 pub(crate) mod catalog;
 pub(crate) mod choices;
 pub(crate) mod conflicts;
+pub(crate) mod definitions;
 pub(crate) mod dropped;
 pub(crate) mod references;
 pub(crate) mod retention;
+#[cfg(test)]
+pub(crate) mod scale_tests;
 pub(crate) mod schema;
 pub(crate) mod settings;
 pub(crate) mod shadow;

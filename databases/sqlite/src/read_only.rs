@@ -8,6 +8,7 @@ mod poller;
 mod schedule;
 mod tables;
 
+use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::path::{self, Path};
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use self::poller::Poller;
 use self::schedule::{Read, Schedule};
 use self::tables::Tables;
 use crate::capture::choices::Choices;
-use crate::capture::schema::Table;
+use crate::capture::definitions::{Definitions, Kind};
 use crate::error::Error;
 use crate::file::headers::Sweeper;
 use crate::file::version::{Evidence, Version};
@@ -35,6 +36,22 @@ const POLL: Duration = Duration::from_millis(50);
 const MAX_BYTES: usize = 32 << 20;
 /// How long the start waits for a writer's lock.
 const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Each check of a name opens a connection, which parses the whole schema. After so many names, one connection checks all tables.
+const CHECK_ALL_AFTER: usize = 4;
+
+/// Returns the tables that this mode can read, by their names in lower case.
+fn readable_tables(connection: &Connection) -> Result<HashMap<String, String>, Error> {
+    let definitions = Definitions::read(connection)?;
+    let tables = definitions
+        .all()
+        .filter(|object| object.kind == Kind::Table);
+    let names =
+        tables.filter_map(|table| Layout::check(connection, &definitions, &table.name).ok());
+    Ok(names
+        .map(|name| (name.to_ascii_lowercase(), name))
+        .collect())
+}
 
 /// Calls `read` in a read transaction that leaves no trace, maybe more than once.
 pub(crate) fn read<T>(
@@ -76,6 +93,8 @@ pub(crate) fn read<T>(
 #[must_use = "nothing is watched until `spawn`"]
 pub struct ReadOnly {
     tables: Tables,
+    /// See [`CHECK_ALL_AFTER`].
+    readable: HashMap<String, String>,
     poll: Duration,
     stale_after: Option<Duration>,
     engine: Builder,
@@ -96,6 +115,7 @@ impl ReadOnly {
         let path = path::absolute(path).unwrap_or_else(|_| path.to_owned());
         Ok(Self {
             tables: Tables::new(path, MAX_BYTES),
+            readable: HashMap::new(),
             poll: POLL,
             stale_after: None,
             engine: Builder::new(),
@@ -106,12 +126,17 @@ impl ReadOnly {
     /// `VACUUM` may renumber such rows, which is a difference like any other.
     ///
     /// # Errors
-    /// Those of [`Watched::table`](crate::Watched::table).
+    /// Those of [`Watched::table`](crate::Watched::table), except [`TooManyColumns`](Error::TooManyColumns).
     pub fn table(mut self, name: &str) -> Result<Self, Error> {
-        let name = read(&self.tables.path, |it| match Table::inspect(it, name) {
-            Err(Error::NoPrimaryKey { table }) => Layout::by_rowid(it, &table).map(|_| table),
-            table => Ok(table?.name),
-        })?;
+        if self.tables.names.len() >= CHECK_ALL_AFTER && self.readable.is_empty() {
+            self.readable = read(&self.tables.path, readable_tables)?;
+        }
+        let name = match self.readable.get(&name.to_ascii_lowercase()) {
+            Some(name) => name.clone(),
+            None => read(&self.tables.path, |connection| {
+                Layout::check(connection, &Definitions::read(connection)?, name)
+            })?,
+        };
         if !self.tables.names.contains(&name) {
             self.tables.names.push(name);
         }

@@ -7,12 +7,14 @@ use rusqlite::Connection;
 
 use crate::capture::catalog::Catalog;
 use crate::capture::choices::{self, Choices};
+use crate::capture::definitions::Definitions;
 use crate::capture::schema::{Table, query};
 use crate::capture::settings::{Choice, Settings};
 use crate::capture::state::{self, FORMAT, Health, Position};
 use crate::capture::{dropped, retention, shadow};
 use crate::error::{Doing as _, Error};
 use crate::read_only;
+use crate::upkeep::objects::Inspector;
 use crate::upkeep::{check, install, objects};
 
 /// The tables of a database, and the state of its log.
@@ -80,13 +82,9 @@ impl Status {
         let sql = "SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT GLOB 'sqlite_*' ORDER BY name";
         let mut tables: Vec<String> = query(connection, sql, [], |row| row.get(0)).doing(doing)?;
         tables.retain(|table| !own.contains(table));
-        let mut shadows = Vec::new();
-        for table in &tables {
-            if shadow::is_shadow(connection, table)? {
-                shadows.push(table.clone());
-            }
-        }
-        tables.retain(|table| !shadows.contains(table));
+        let definitions = Definitions::read(connection)?;
+        let shadows =
+            Vec::from_iter(tables.extract_if(.., |table| shadow::is_shadow(&definitions, table)));
         let settings = Settings::salvage(connection, Settings::default()).doing(doing)?;
         let chosen = settings.tables.iter().filter(|it| it.columns.is_some());
         let chosen = chosen.map(|it| it.table.to_ascii_lowercase()).collect();
@@ -95,19 +93,23 @@ impl Status {
         let triggers = objects::existing(connection).doing(doing)?;
         let outdated = is_intact.then(|| outdated(connection));
         let outdated = outdated.transpose()?.unwrap_or_default();
-        let watched = settings.tables.into_iter().map(|Choice { table: name, columns }| {
-            let sql = "SELECT tbl_name FROM sqlite_master WHERE type = 'trigger' AND name = 'kvwatch_insert_' || ?1";
-            let table = Table::inspect_columns(connection, &name, columns.as_deref());
-            let refusal = shadow::refuse(connection, &name).and(table).err();
-            Ok(WatchedTable {
-                triggers_on: query(connection, sql, [&name], |row| row.get(0))?.pop(),
-                // All triggers need the second one.
-                is_outdated: outdated.iter().any(|it| *it == name || it == "kvwatch_due"),
-                refusal: refusal.map(|error| error.to_string()),
-                name,
-                columns,
-            })
-        });
+        let watched = settings.tables.into_iter().map(
+            |Choice {
+                 table: name,
+                 columns,
+             }| {
+                let table = Table::inspect(connection, &definitions, &name, columns.as_deref());
+                let refusal = shadow::refuse(&definitions, &name).and(table).err();
+                WatchedTable {
+                    triggers_on: definitions.table_with_triggers_of(&name).map(str::to_owned),
+                    // All triggers need the second one.
+                    is_outdated: outdated.iter().any(|it| *it == name || it == "kvwatch_due"),
+                    refusal: refusal.map(|error| error.to_string()),
+                    name,
+                    columns,
+                }
+            },
+        );
         let size = || {
             let Position { floor, last } = Position::read(connection)?;
             Ok((last.abs_diff(floor), retention::bytes(connection)?))
@@ -115,7 +117,7 @@ impl Status {
         let dropped = is_intact.then(|| dropped::except(connection, &[]));
         Ok(Self {
             tables,
-            watched: watched.collect::<rusqlite::Result<_>>().doing(doing)?,
+            watched: watched.collect(),
             dropped: dropped.transpose().doing(doing)?.unwrap_or_default(),
             chosen,
             shadows,
@@ -142,5 +144,34 @@ fn outdated(connection: &Connection) -> Result<Vec<String>, Error> {
             _ => check::Compare::Sql,
         })
     };
-    check::outdated(connection, compare().doing("check the triggers")?)
+    let compare = compare().doing("check the triggers")?;
+    check::outdated(
+        connection,
+        Inspector::default().inspect(connection)?,
+        compare,
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Watched;
+    use crate::capture::scale_tests::{Steps, assert_linear, chain_of_tables};
+
+    #[test]
+    fn a_status_is_linear_in_tables() {
+        let directory = tempfile::tempdir().unwrap();
+        assert_linear(|count| {
+            let (path, tables) = chain_of_tables(directory.path(), count);
+            let watched = Watched::open(&path).unwrap();
+            let watched = tables
+                .iter()
+                .try_fold(watched, |watched, name| watched.table(name));
+            drop(watched.unwrap().spawn().unwrap());
+            let mut connection = Connection::open(&path).unwrap();
+            let steps = Steps::count_on(&mut connection);
+            assert_eq!(Status::of(&connection).unwrap().watched.len(), count);
+            steps.take()
+        });
+    }
 }

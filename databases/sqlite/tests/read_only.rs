@@ -477,3 +477,44 @@ fn names_what_it_cannot_watch() {
         Err(Error::NoPrimaryKey { .. })
     ));
 }
+
+#[test]
+fn reads_more_columns_than_the_log_takes() {
+    let database = Database::new("WAL");
+    let columns = String::from_iter((1..1_200).map(|nth| format!(", c{nth}")));
+    database.write(&format!(
+        "DROP TABLE t; CREATE TABLE t(id INTEGER PRIMARY KEY{columns})"
+    ));
+    let (mut watcher, _driver) = database.watch();
+    database.write("INSERT INTO t(id, c1199) VALUES(7, 'last')");
+    let row = next(&mut watcher).remove(0);
+    assert!(
+        row.starts_with("t/7 ") && row.ends_with(r#""c1199":"last"}"#),
+        "{row}"
+    );
+}
+
+#[test]
+fn checks_each_of_many_names() {
+    let database = Database::new("WAL");
+    database.write("CREATE VIEW v AS SELECT 1; CREATE TABLE keyless(rowid, _rowid_, oid)");
+    database.write(&String::from_iter(
+        (0..8).map(|nth| format!("CREATE TABLE t{nth}(v);")),
+    ));
+    let many = || {
+        (0..8).fold(database.open(), |opened, nth| {
+            opened.table(&format!("T{nth}")).unwrap()
+        })
+    };
+    assert!(matches!(many().table("v"), Err(Error::NotATable { .. })));
+    assert!(matches!(
+        many().table("keyless"),
+        Err(Error::NoPrimaryKey { .. })
+    ));
+    let opened = many();
+    database.write("CREATE TABLE late(v)");
+    let (hub, _driver) = opened.table("late").unwrap().spawn().unwrap();
+    let mut watcher = watch(&hub);
+    database.write("BEGIN; INSERT INTO t7 VALUES(7); INSERT INTO late VALUES(8); COMMIT");
+    assert_eq!(next(&mut watcher), [r#"late/1 {"v":8}"#, r#"t7/1 {"v":7}"#]);
+}

@@ -7,6 +7,8 @@ use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
+use crate::capture::cascades::Cascades;
+use crate::capture::definitions::{Definition, Definitions};
 use crate::capture::schema::{
     Column, ROWID_NAMES, Table, Term, index_terms, literal, query, quote,
 };
@@ -16,17 +18,6 @@ use crate::capture::tokens::{Token, list, print, tokenize};
 const TOTAL: [&str; 7] = [
     "lower", "upper", "trim", "coalesce", "ifnull", "substr", "length",
 ];
-
-/// The tables that the actions of foreign keys write to, when this table changes.
-const REACHED: &str = "
-WITH RECURSIVE action(parent, child) AS (
-    SELECT reference.\"table\", child.name FROM sqlite_master AS child, pragma_foreign_key_list(child.name) AS reference
-    WHERE child.type = 'table' AND (reference.on_delete NOT IN ('NO ACTION', 'RESTRICT')
-        OR reference.on_update NOT IN ('NO ACTION', 'RESTRICT'))
-), reached(name) AS (
-    SELECT child FROM action WHERE parent = ?1 COLLATE NOCASE
-    UNION SELECT child FROM action, reached WHERE parent = name COLLATE NOCASE
-) SELECT name FROM reached";
 
 /// The conditions under which row `o` is in the way of the new row, for one unique index.
 #[derive(Debug)]
@@ -74,26 +65,27 @@ pub(crate) struct Conflicts {
 }
 
 impl Conflicts {
-    pub(crate) fn of(connection: &Connection, table: &Table) -> rusqlite::Result<Self> {
-        let name = &table.name;
-        let sql = "SELECT sql FROM sqlite_master WHERE type = 'table' AND name = ?1 COLLATE NOCASE";
-        let created: String = connection.query_row(sql, [&table.name], |row| row.get(0))?;
-        let tokens = tokenize(&created);
+    pub(crate) fn of(
+        connection: &Connection,
+        definitions: &Definitions,
+        cascades: &Cascades,
+        table: &Table,
+    ) -> rusqlite::Result<Self> {
+        let sql_of = |name: &str| definitions.get(name).map_or(Ok(""), Definition::sql);
+        let tokens = tokenize(sql_of(&table.name)?);
         let new = NewRow::new(connection, table, &tokens)?;
-        let sql = "SELECT list.name, ifnull(stored.sql, '') FROM pragma_index_list(?1) AS list \
-                   LEFT JOIN sqlite_master AS stored ON stored.type = 'index' AND stored.name = list.name \
-                   WHERE list.\"unique\" ORDER BY list.name";
-        let indexes = query::<(String, String)>(connection, sql, [name], |row| row.try_into())?;
+        let unique = "SELECT name FROM pragma_index_list(?1) WHERE \"unique\" ORDER BY name";
         let (mut lookups, mut key_check) = (Vec::new(), None);
-        for (index, sql) in indexes {
+        for index in query::<String>(connection, unique, [&table.name], |row| row.get(0))? {
+            let sql = sql_of(&index)?;
             let is_key = table.key_index.as_ref() == Some(&index);
             if is_key {
-                key_check = check(&index, &sql);
+                key_check = check(&index, sql);
             }
             // A row with the same key takes the place of the old one, unless equal keys may differ.
             if !is_key || !table.has_exact_key() {
                 let terms = index_terms(connection, &index)?;
-                lookups.push(new.lookup(&terms, &tokenize(&sql), check(&index, &sql)));
+                lookups.push(new.lookup(&terms, &tokenize(sql), check(&index, sql)));
             }
         }
         if let Some(rowid) = table.rowid.filter(|_| !table.has_integer_key()) {
@@ -104,23 +96,17 @@ impl Conflicts {
                 columns: new.rowid_names(),
             });
         }
-        let own = writing_triggers(connection, &table.name)?;
-        let (mut nests, mut reaches_triggers) = (!own.is_empty(), false);
-        for reached in query::<String>(connection, REACHED, [name], |row| row.get(0))? {
-            nests |= reached.eq_ignore_ascii_case(name)
-                || !writing_triggers(connection, &reached)?.is_empty();
-            reaches_triggers |= !user_triggers(connection, &reached)?.is_empty();
-        }
+        let effects = cascades.effects_of(&table.name);
         let unwatched = new.columns.iter().filter(|it| !table.watches(&it.name));
         let unwatched = unwatched.map(|it| quote(&it.name));
         let is_read = |name: &String| lookups.iter().any(|it| it.columns.contains(name));
         Ok(Self {
             unwatched: unwatched.filter(is_read).collect(),
-            cascade_may_fail: reaches_triggers && mentions_fail(connection)?,
-            writes_before: !lookups.is_empty() && own.contains(&true),
+            cascade_may_fail: effects.may_fail,
+            writes_before: !lookups.is_empty() && effects.writes_before,
             lookups,
             key_check,
-            nests,
+            nests: effects.nests,
         })
     }
 }
@@ -144,34 +130,6 @@ fn check(index: &str, sql: &str) -> Option<String> {
         "EXISTS(SELECT 1 FROM sqlite_master WHERE rowid=(SELECT value FROM kvwatch_state WHERE name={recorded}) \
          AND sql={sql} UNION ALL SELECT 1 FROM sqlite_master WHERE name={index} AND sql={sql})"
     ))
-}
-
-/// The SQL of the user's triggers on a table.
-fn user_triggers(connection: &Connection, table: &str) -> rusqlite::Result<Vec<String>> {
-    let sql = "SELECT sql FROM sqlite_master WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE \
-               AND name NOT LIKE 'kvwatch\\_%' ESCAPE '\\'";
-    query(connection, sql, [table], |row| row.get(0))
-}
-
-/// Whether the user's schema has `RAISE(FAIL)`, `OR FAIL` or `ON CONFLICT FAIL`.
-fn mentions_fail(connection: &Connection) -> rusqlite::Result<bool> {
-    let sql = "SELECT sql FROM sqlite_master WHERE sql LIKE '%fail%' AND name NOT GLOB 'kvwatch_*'";
-    let found: Vec<String> = query(connection, sql, [], |row| row.get(0))?;
-    let has_word = |sql: &String| tokenize(sql).iter().any(|word| word.is("FAIL"));
-    Ok(found.iter().any(has_word))
-}
-
-/// For each trigger of the user that writes, whether it runs before the change.
-fn writing_triggers(connection: &Connection, table: &str) -> rusqlite::Result<Vec<bool>> {
-    let triggers = user_triggers(connection, table)?;
-    let writes = |word: &Token<'_>| word.is_any(&["INSERT", "UPDATE", "DELETE", "REPLACE"]);
-    let is_before = |sql: &String| {
-        let tokens = tokenize(sql);
-        let event = tokens.iter().position(writes)?;
-        let has_write = tokens[event + 1..].iter().any(writes);
-        has_write.then(|| !tokens[event - 1].is("AFTER"))
-    };
-    Ok(triggers.iter().filter_map(is_before).collect())
 }
 
 /// The row that SQLite is about to write.

@@ -4,7 +4,7 @@ use kvwatch_rows::schema::{self as declared, Kind};
 use rusqlite::types::FromSql;
 use rusqlite::{Connection, Params, Row};
 
-use crate::capture::tokens::tokenize;
+use crate::capture::definitions::{self, Definitions};
 use crate::error::{Doing as _, Error};
 
 /// A log row holds the new and the old row, and SQLite allows 2,000 columns.
@@ -125,20 +125,33 @@ impl Column {
 }
 
 impl Table {
-    /// Looks a table up, with all its columns.
-    pub(crate) fn inspect(connection: &Connection, name: &str) -> Result<Self, Error> {
-        Self::inspect_columns(connection, name, None)
-    }
-
-    /// Looks a table up, with its primary key and the `chosen` columns that it has.
-    ///
-    /// A unique index is the key only if its columns are chosen: the oldest index may change, and reveal a secret.
-    pub(crate) fn inspect_columns(
+    /// Looks a table up for the log, with its primary key and the `chosen` columns that it has. `None` chooses all.
+    pub(crate) fn inspect(
         connection: &Connection,
+        definitions: &Definitions,
         name: &str,
         chosen: Option<&[String]>,
     ) -> Result<Self, Error> {
-        let name = find(connection, name)?;
+        let table = Self::inspect_any_width(connection, definitions, name, chosen)?;
+        if table.columns.len() > MAX_COLUMNS {
+            return Err(Error::TooManyColumns {
+                columns: table.columns.len(),
+                table: table.name,
+            });
+        }
+        Ok(table)
+    }
+
+    /// Like [`inspect`](Self::inspect), without the log's limit on columns.
+    ///
+    /// A unique index is the key only if its columns are chosen: the oldest index may change, and reveal a secret.
+    pub(crate) fn inspect_any_width(
+        connection: &Connection,
+        definitions: &Definitions,
+        name: &str,
+        chosen: Option<&[String]>,
+    ) -> Result<Self, Error> {
+        let name = find(definitions, name)?;
         let doing = "read the columns of a table";
         let mut columns = Column::all(connection, &name).doing(doing)?;
         let rowid = rowid(connection, &name, &columns).doing(doing)?;
@@ -146,7 +159,8 @@ impl Table {
             it.key > 0 || chosen.is_none_or(|all| all.iter().any(|name| it.is_called(name)))
         });
         let is_chosen = |name: &str| columns.iter().any(|it| it.is_called(name));
-        let (key_index, terms) = key_index(connection, &name, is_chosen).doing(doing)?;
+        let (key_index, terms) =
+            key_index(connection, definitions, &name, is_chosen).doing(doing)?;
         for (place, (term, _)) in (1..).zip(&terms) {
             let is_term = |it: &&mut Column| it.key == 0 && Some(&it.name) == term.as_ref();
             if let Some(column) = columns.iter_mut().find(is_term) {
@@ -160,10 +174,6 @@ impl Table {
         if keys.is_empty() {
             return Err(Error::NoPrimaryKey { table: name });
         }
-        if columns.len() > MAX_COLUMNS {
-            let (table, columns) = (name, columns.len());
-            return Err(Error::TooManyColumns { table, columns });
-        }
         Ok(Self {
             key_collations: terms.into_iter().map(|(_, collation)| collation).collect(),
             name,
@@ -174,14 +184,15 @@ impl Table {
         })
     }
 
-    /// Like [`inspect_columns`](Self::inspect_columns), for the name under which a table is watched. The table keeps that
+    /// Like [`inspect`](Self::inspect), for the name under which a table is watched. The table keeps that
     /// spelling, and so its keys, even if a migration has changed the case of its name.
     pub(crate) fn inspect_watched(
         connection: &Connection,
+        definitions: &Definitions,
         name: &str,
         chosen: Option<&[String]>,
     ) -> Result<Self, Error> {
-        let mut table = Self::inspect_columns(connection, name, chosen)?;
+        let mut table = Self::inspect(connection, definitions, name, chosen)?;
         name.clone_into(&mut table.name);
         Ok(table)
     }
@@ -190,10 +201,11 @@ impl Table {
     /// A table that has lost its key is an error, because it still has rows.
     pub(crate) fn if_watchable(
         connection: &Connection,
+        definitions: &Definitions,
         name: &str,
         chosen: Option<&[String]>,
     ) -> Result<Option<Self>, Error> {
-        match Self::inspect_watched(connection, name, chosen) {
+        match Self::inspect_watched(connection, definitions, name, chosen) {
             Err(Error::NoSuchTable { .. } | Error::NotATable { .. }) => Ok(None),
             table => table.map(Some),
         }
@@ -230,15 +242,17 @@ impl Table {
 /// every row, and whose terms are distinct, ordinary `NOT NULL` columns that are chosen.
 fn key_index(
     connection: &Connection,
+    definitions: &Definitions,
     table: &str,
     is_chosen: impl Fn(&str) -> bool,
 ) -> rusqlite::Result<(Option<String>, Vec<Term>)> {
     let sql = "SELECT list.name FROM pragma_index_list(?1) AS list WHERE list.origin = 'pk' \
         OR list.\"unique\" AND NOT list.partial AND NOT EXISTS (SELECT 1 FROM pragma_table_xinfo(?1) WHERE pk) \
             AND (SELECT count(*) = count(DISTINCT own.cid) FROM pragma_index_info(list.name) AS term \
-                LEFT JOIN pragma_table_xinfo(?1) AS own ON own.cid = term.cid AND own.\"notnull\" AND NOT own.hidden) \
-        ORDER BY (SELECT rowid FROM sqlite_master WHERE type = 'index' AND name = list.name)";
-    for index in query::<String>(connection, sql, [table], |row| row.get(0))? {
+                LEFT JOIN pragma_table_xinfo(?1) AS own ON own.cid = term.cid AND own.\"notnull\" AND NOT own.hidden)";
+    let mut indexes = query::<String>(connection, sql, [table], |row| row.get(0))?;
+    indexes.sort_by_key(|index| definitions.get(index).map(|index| index.rowid));
+    for index in indexes {
         let terms = index_terms(connection, &index)?;
         if terms
             .iter()
@@ -259,20 +273,19 @@ pub(crate) fn index_terms(connection: &Connection, index: &str) -> rusqlite::Res
 }
 
 /// The name of the table as it was created.
-fn find(connection: &Connection, name: &str) -> Result<String, Error> {
-    let sql = "SELECT name, type, ifnull(sql, '') FROM sqlite_master \
-               WHERE type IN ('table', 'view') AND name = ?1 COLLATE NOCASE";
-    let found = query(connection, sql, [name], |row| row.try_into());
-    let found: Option<(String, String, String)> = found.doing("look a table up")?.pop();
-    let (table, kind, sql) = found.unwrap_or((name.to_owned(), String::new(), String::new()));
+fn find(definitions: &Definitions, name: &str) -> Result<String, Error> {
+    let found = definitions
+        .get(name)
+        .filter(|found| found.kind != definitions::Kind::Index);
+    let table = found.map_or(name, |found| &found.name).to_owned();
     let lower = table.to_ascii_lowercase();
-    let kind = match &*kind {
+    let kind = match found.map(|found| found.kind) {
         _ if lower.starts_with("sqlite_") => "a table of SQLite",
-        "" => return Err(Error::NoSuchTable { table }),
+        None => return Err(Error::NoSuchTable { table }),
         _ if lower.starts_with("kvwatch_") => "a table of kvwatch-sqlite",
-        "view" => "a view",
-        _ if tokenize(&sql).get(1).is_some_and(|it| it.is("VIRTUAL")) => "a virtual table",
-        _ => return Ok(table),
+        Some(definitions::Kind::View) => "a view",
+        Some(definitions::Kind::VirtualTable) => "a virtual table",
+        Some(_) => return Ok(table),
     };
     Err(Error::NotATable { table, kind })
 }
@@ -359,7 +372,8 @@ mod tests {
                       CREATE TABLE b(k INTEGER PRIMARY KEY) WITHOUT ROWID; \
                       CREATE TABLE c(k INTEGER PRIMARY KEY)";
         connection.execute_batch(create).unwrap();
-        let table = |name| Table::inspect(&connection, name).unwrap();
+        let definitions = Definitions::read(&connection).unwrap();
+        let table = |name| Table::inspect(&connection, &definitions, name, None).unwrap();
         let (a, b, c) = (table("A"), table("b"), table("c"));
         assert_eq!(
             [a.rowid, b.rowid, c.rowid],

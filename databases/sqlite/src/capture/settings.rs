@@ -1,5 +1,7 @@
 //! What is watched in a database, and how much of the log is kept. These settings belong to the file.
 
+use std::collections::HashMap;
+
 use kvwatch_log::Retention;
 use rusqlite::Connection;
 
@@ -7,6 +9,10 @@ use crate::capture::retention;
 use crate::capture::schema::query;
 use crate::capture::state::unless_dropped;
 use crate::capture::triggers::{chosen_in, logged_in};
+
+/// The watched name and the trigger for inserts of each table that still has that name.
+const INSERT_TRIGGERS: &str = "SELECT substr(name, length('kvwatch_insert_') + 1) AS watched, sql FROM sqlite_master \
+    WHERE name GLOB 'kvwatch_insert_*' AND tbl_name = watched COLLATE NOCASE";
 
 /// A watched table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,19 +34,21 @@ impl Choice {
     }
 
     /// Gives renamed columns their new names, which SQLite has written into the triggers.
-    fn follow_renames(&mut self, connection: &Connection) -> rusqlite::Result<()> {
-        let Some(chosen) = &mut self.columns else {
+    fn follow_renames(
+        &mut self,
+        connection: &Connection,
+        triggers: &HashMap<String, String>,
+    ) -> rusqlite::Result<()> {
+        let (Some(chosen), Some(trigger)) = (&mut self.columns, triggers.get(&self.table)) else {
             return Ok(());
         };
-        let sql = "SELECT shapes.columns, own.sql FROM kvwatch_tables AS tables, kvwatch_shapes AS shapes, \
-                   sqlite_master AS own WHERE tables.name = ?1 AND shapes.id = tables.shape \
-                   AND own.name = 'kvwatch_insert_' || ?1 AND own.tbl_name = ?1 COLLATE NOCASE";
-        let found = query::<(String, String)>(connection, sql, [&self.table], |row| row.try_into());
-        let Some((installed, trigger)) = unless_dropped(found)?.and_then(|mut it| it.pop()) else {
+        let sql = "SELECT columns FROM kvwatch_shapes WHERE id = (SELECT shape FROM kvwatch_tables WHERE name = ?1)";
+        let found = query::<String>(connection, sql, [&self.table], |row| row.get(0));
+        let Some(installed) = unless_dropped(found)?.unwrap_or_default().pop() else {
             return Ok(());
         };
         let installed: Vec<String> = serde_json::from_str(&installed).unwrap_or_default();
-        let logged = logged_in(&trigger);
+        let logged = logged_in(trigger);
         let is_whole = logged.len() == installed.len();
         for name in chosen.iter_mut().filter(|_| is_whole) {
             let is_it = |it: &String| it.eq_ignore_ascii_case(name);
@@ -68,9 +76,18 @@ impl Settings {
                 columns: chosen.map(|json| serde_json::from_str(&json).unwrap_or_default()),
             })
         })?;
+        let mut triggers = HashMap::new();
+        if tables.iter().any(|choice| choice.columns.is_some()) {
+            triggers.extend(query::<(String, String)>(
+                connection,
+                INSERT_TRIGGERS,
+                [],
+                |row| row.try_into(),
+            )?);
+        }
         for choice in &mut tables {
             choice.spell_as_logged(connection)?;
-            choice.follow_renames(connection)?;
+            choice.follow_renames(connection, &triggers)?;
         }
         let retention = retention::load(connection)?.unwrap_or_default();
         Ok(Self { tables, retention })

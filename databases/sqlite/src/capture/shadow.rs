@@ -4,25 +4,21 @@
 //! SQLite recognizes them only if the connection has the module, so this goes by their names: that of the virtual table,
 //! an underscore, and a suffix.
 
-use rusqlite::Connection;
-
-use crate::capture::schema::query;
+use crate::capture::definitions::{Definitions, Kind};
 use crate::capture::tokens::{Token, list, tokenize};
-use crate::error::{Doing as _, Error};
+use crate::error::Error;
 
-/// The virtual tables whose name starts this name, and the suffix after it.
-const OWNERS: &str = "SELECT sql, lower(substr(?1, length(name) + 2)) FROM sqlite_master \
-    WHERE type = 'table' AND rootpage = 0 AND name || '_' = substr(?1, 1, length(name) + 1) COLLATE NOCASE";
-
-pub(crate) fn is_shadow(connection: &Connection, table: &str) -> Result<bool, Error> {
-    let owners = query::<(String, String)>(connection, OWNERS, [table], |row| row.try_into());
-    let owners = owners.doing("read the virtual tables")?;
-    Ok(owners.iter().any(|(sql, suffix)| may_own(sql, suffix)))
+pub(crate) fn is_shadow(definitions: &Definitions, table: &str) -> bool {
+    let table = table.to_ascii_lowercase();
+    table.match_indices('_').any(|(at, _)| {
+        let owner = definitions.find(Kind::VirtualTable, &table[..at]);
+        owner.is_some_and(|owner| may_own(&owner.lossy_sql(), &table[at + 1..]))
+    })
 }
 
 /// Fails for a shadow table.
-pub(crate) fn refuse(connection: &Connection, table: &str) -> Result<(), Error> {
-    if is_shadow(connection, table)? {
+pub(crate) fn refuse(definitions: &Definitions, table: &str) -> Result<(), Error> {
+    if is_shadow(definitions, table) {
         return Err(Error::NotATable {
             table: table.to_owned(),
             kind: "a shadow table of a virtual table",

@@ -18,6 +18,7 @@ use crate::history::doubts::{self, DoubtPolicy, DoubtfulRanges, Migrated};
 use crate::history::ends::{Begun, End};
 use crate::history::log::{Limits, LogReader, Read};
 use crate::history::replay::LogReplay;
+use crate::upkeep::objects::Inspector;
 use crate::upkeep::repair::Repairer;
 
 /// The time without a commit after which the WAL is copied into the database. The application does that when it
@@ -349,7 +350,10 @@ impl Follower {
                 .expect("the next revision is no future one");
             self.choices = choices;
         }
-        let doubtful = match self.repairer.check(connection, ends)? {
+        let doubtful = match self
+            .repairer
+            .check(connection, ends, Inspector::default())?
+        {
             None => None,
             Some(Migrated::Unwatched) => self.barrier.is_some().then(Default::default),
             Some(Migrated::Only { tables, widened }) => Some((tables, widened)),

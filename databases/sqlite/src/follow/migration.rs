@@ -14,6 +14,7 @@ use crate::file::{self, PATIENCE, migration_lock};
 use crate::follow::barrier;
 use crate::follow::watched::Watched;
 use crate::history::ends::Ends;
+use crate::upkeep::objects::Inspector;
 use crate::upkeep::{check, install};
 
 /// Keeps the triggers away, for `kvwatch migrate`. It is no part of the public API.
@@ -50,7 +51,7 @@ impl Migration {
         // Both steps need the same connection, because each has its own `data_version`.
         let begun = file::write(&file::connect(path)?, PATIENCE, |writer| {
             let (before, schema, version) = file::in_transaction(writer, |log| {
-                let is_sound = check::migrated(log, &ends)?.is_none();
+                let is_sound = check::migrated(log, &ends, &mut Inspector::default())?.is_none();
                 let schema = state::schema_version(log).doing(doing)?;
                 let version = file::data_version(log).doing(doing)?;
                 install::suspend(log, &ends, Duration::ZERO)?;

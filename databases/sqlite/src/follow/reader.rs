@@ -11,6 +11,7 @@ use kvwatch::{Revision, Selector};
 use kvwatch_rows::schema::Schema;
 use rusqlite::Connection;
 
+use crate::capture::definitions::Definitions;
 use crate::capture::schema::{Table, quote};
 use crate::capture::settings::{Choice, Settings};
 use crate::capture::triggers::image;
@@ -121,11 +122,12 @@ impl TableReader {
             return Ok(());
         };
         let connection = file::connect(path)?;
+        let definitions = Definitions::read(&connection)?;
         let mut described = Vec::new();
         for Choice { table, columns } in watched(&connection)? {
-            match Table::if_watchable(&connection, &table, columns.as_deref()) {
+            match Table::if_watchable(&connection, &definitions, &table, columns.as_deref()) {
                 Ok(Some(table)) => described.push((
-                    references::describe(&connection, &table.name, &table.columns)?,
+                    references::describe(&connection, &definitions, &table.name, &table.columns)?,
                     table.name,
                 )),
                 Err(error @ Error::Sqlite { .. }) => return Err(error),
@@ -227,16 +229,17 @@ fn read_tables(
 ) -> Result<Content, Error> {
     let mut rows = Vec::new();
     let mut missing = Vec::new();
+    let definitions = Definitions::read(connection)?;
     let dropped = dropped::except(connection, named).doing("read the watched tables")?;
     for Choice { table, columns } in watched(connection)? {
         if !may_match(selector, &table) || choices::contains(&dropped, &table) {
             continue;
         }
-        match Table::if_watchable(connection, &table, columns.as_deref()) {
+        match Table::if_watchable(connection, &definitions, &table, columns.as_deref()) {
             Ok(Some(table)) => {
                 schema.set(
                     &table.name,
-                    references::describe(connection, &table.name, &table.columns)?,
+                    references::describe(connection, &definitions, &table.name, &table.columns)?,
                 );
                 scan(connection, &table, |key, value| {
                     if selector.matches(&key) {

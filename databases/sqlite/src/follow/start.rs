@@ -9,6 +9,7 @@ use rusqlite::Connection;
 
 use crate::capture::catalog::Catalog;
 use crate::capture::choices::{self, Choices};
+use crate::capture::definitions::Definitions;
 use crate::capture::dropped;
 use crate::capture::schema::Table;
 use crate::capture::settings::{Choice, Settings};
@@ -22,6 +23,7 @@ use crate::history::ends::Ends;
 use crate::history::epochs;
 use crate::history::log::LogReader;
 use crate::history::replay::LogReplay;
+use crate::upkeep::objects::Inspector;
 use crate::upkeep::repair::Repairer;
 use crate::upkeep::{check, install, migrate, objects};
 
@@ -81,6 +83,7 @@ pub(crate) fn start(
     let followers = Followers::open(path)?;
     let ends = Ends::open(path).doing("open the -kvwatch-ends file")?;
     let mut replay = LogReplay::new(path.to_owned());
+    let mut inspector = Inspector::default();
     let (publisher, hub, settings, mark, schema, noted) =
         file::in_transaction(&connection, |log| {
             let is_alone = followers.is_alone()?;
@@ -88,7 +91,7 @@ pub(crate) fn start(
                 // If this start fails, the next one may take its lock for that of a follower.
                 ends.close_epoch().doing(doing)?;
             }
-            let (known, triggers) = open_log(log, &ends, request, is_alone)?;
+            let (known, triggers) = open_log(log, &ends, request, is_alone, &mut inspector)?;
             let evidence = epochs::evidence(log, &ends).doing(doing)?;
             let mut doubts = DoubtfulRanges::load(log).doing(doing)?;
             let settings = apply(log, &known, request, &triggers)?;
@@ -125,7 +128,7 @@ pub(crate) fn start(
         &hub,
     );
     // The first status must tell of a suspension or a lost table.
-    repairer.check(&connection, &ends)?;
+    repairer.check(&connection, &ends, inspector)?;
     file::roll_back(&connection).doing(doing)?;
     let log = LogReader::new(connection, ends, replay.turns.clone());
     let mut follower = Follower::new(log, replay, &hub, repairer, place, mark, noted);
@@ -141,14 +144,18 @@ fn open_log(
     ends: &Ends,
     request: &Request,
     is_alone: bool,
+    inspector: &mut Inspector,
 ) -> Result<(Settings, Triggers), Error> {
     let doing = "create the log";
     let has_rows = || Ok(state::has_tables(log)? && state::is_filled(log)?);
     let triggers = match Health::check(log).doing(doing)? {
-        Health::Intact if let Some(migrated) = check::migrated(log, ends)? => {
+        Health::Intact if let Some(migrated) = check::migrated(log, ends, inspector)? => {
             Triggers::Doubtful(migrated)
         }
-        Health::Intact if check::outdated(log, check::Compare::Origin)?.is_empty() => {
+        Health::Intact
+            if check::outdated(log, inspector.inspect(log)?, check::Compare::Origin)?
+                .is_empty() =>
+        {
             Triggers::Current
         }
         Health::Intact => Triggers::Outdated,
@@ -183,6 +190,7 @@ fn apply(
     triggers: &Triggers,
 ) -> Result<Settings, Error> {
     let doing = "install the triggers";
+    let definitions = Definitions::read(log)?;
     let mut settings = known.clone();
     request.unwatch.iter().for_each(|it| settings.unwatch(it));
     for choice in &request.watch {
@@ -190,7 +198,7 @@ fn apply(
     }
     // Earlier releases accepted shadow tables. The log needs a table, so the last one stays, without triggers.
     for Choice { table, .. } in &known.tables {
-        if settings.tables.len() > 1 && is_shadow(log, table)? {
+        if settings.tables.len() > 1 && is_shadow(&definitions, table) {
             tracing::warn!(table, "a shadow table is no longer watched");
             settings.unwatch(table);
         }
@@ -199,7 +207,7 @@ fn apply(
     if settings.tables.is_empty() {
         return Err(Error::NothingWatched);
     }
-    refuse_renamed(log, known, &settings)?;
+    refuse_renamed(log, &definitions, known, &settings)?;
     choices::settle(log, known, &mut settings, |table| request.chooses(table))?;
     if *triggers == Triggers::Current && settings == *known {
         state::pad(log).doing(doing)?;
@@ -218,7 +226,10 @@ fn apply(
     if matches!(triggers, Triggers::Doubtful(_)) || !known.tables.iter().all(is_kept) {
         install::add_gap(log).doing(doing)?;
     } else if install::was_followed(log).doing(doing)? {
-        added(known, &settings).try_for_each(|choice| install::announce_rows(log, choice))?;
+        // The installation has left the definitions of the application's tables as they were.
+        for choice in added(known, &settings) {
+            install::announce_rows(log, &definitions, choice)?;
+        }
     }
     Ok(settings)
 }
@@ -230,12 +241,19 @@ fn added<'a>(known: &Settings, settings: &'a Settings) -> impl Iterator<Item = &
 }
 
 /// Refuses a new table with all its columns while a table with chosen columns is missing.
-fn refuse_renamed(log: &Connection, known: &Settings, settings: &Settings) -> Result<(), Error> {
+fn refuse_renamed(
+    log: &Connection,
+    definitions: &Definitions,
+    known: &Settings,
+    settings: &Settings,
+) -> Result<(), Error> {
     let Some(new) = added(known, settings).find(|it| it.columns.is_none()) else {
         return Ok(());
     };
     for choice in settings.tables.iter().filter(|it| it.columns.is_some()) {
-        if Table::if_watchable(log, &choice.table, choice.columns.as_deref())?.is_none() {
+        if Table::if_watchable(log, definitions, &choice.table, choice.columns.as_deref())?
+            .is_none()
+        {
             let (missing, table) = (choice.table.clone(), new.table.clone());
             return Err(Error::MaybeRenamed { missing, table });
         }

@@ -10,6 +10,7 @@ use kvwatch_log::Retention;
 use rusqlite::Connection;
 
 use crate::capture::choices::Choices;
+use crate::capture::definitions::Definitions;
 use crate::capture::schema::{Column, Table};
 use crate::capture::settings::{Choice, Settings};
 use crate::capture::{shadow, state};
@@ -56,10 +57,19 @@ pub struct Watched {
     place: Place,
     path: PathBuf,
     request: Request,
+    known: Option<Known>,
     poll: Option<Duration>,
     repair_delay: Duration,
     stale_after: Option<Duration>,
     engine: Builder,
+}
+
+/// The schema in which [`Watched`] has last looked a table up. A program may name hundreds of tables.
+#[derive(Debug)]
+struct Known {
+    definitions: Definitions,
+    /// Read only for a table whose name is given in another case.
+    settings: Option<Settings>,
 }
 
 impl Watched {
@@ -76,6 +86,7 @@ impl Watched {
             path: path::absolute(&path).unwrap_or_else(|_| path.as_ref().to_owned()),
             connection,
             request: Request::default(),
+            known: None,
             poll: None,
             repair_delay: REPAIR_DELAY,
             stale_after: None,
@@ -146,14 +157,24 @@ impl Watched {
     }
 
     /// Looks a table up. If the case of its name has changed, it keeps its keys, unless `name` has the new spelling.
-    fn inspect(&self, name: &str, chosen: Option<&[String]>) -> Result<Table, Error> {
-        shadow::refuse(&self.connection, name)?;
-        let mut table = Table::inspect_columns(&self.connection, name, chosen)?;
-        if table.name != name
-            && let Some(watched) = self.settings()?.find(name)
-        {
-            table.name.clone_from(&watched.table);
+    fn inspect(&mut self, name: &str, chosen: Option<&[String]>) -> Result<Table, Error> {
+        let mut known = match self.known.take() {
+            Some(known) if known.definitions.is_current(&self.connection)? => known,
+            _ => Known {
+                definitions: Definitions::read(&self.connection)?,
+                settings: None,
+            },
+        };
+        shadow::refuse(&known.definitions, name)?;
+        let mut table = Table::inspect(&self.connection, &known.definitions, name, chosen)?;
+        if table.name != name {
+            let settings = known.settings.map_or_else(|| self.settings(), Ok)?;
+            if let Some(watched) = settings.find(name) {
+                table.name.clone_from(&watched.table);
+            }
+            known.settings = Some(settings);
         }
+        self.known = Some(known);
         Ok(table)
     }
 
@@ -367,5 +388,43 @@ impl Watched {
         migration_lock::remove(path);
         ends.remove(path)?;
         followers.remove()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::capture::scale_tests::{Steps, assert_linear, chain_of_tables};
+
+    /// Installs the triggers, and returns the steps of the next start.
+    fn steps_of_a_start(path: &Path, watch: impl Fn(Watched) -> Result<Watched, Error>) -> u64 {
+        let open = || Watched::open(path).unwrap();
+        drop(watch(open()).unwrap().spawn().unwrap());
+        let mut watched = open();
+        let steps = Steps::count_on(&mut watched.connection);
+        drop(watch(watched).unwrap().spawn().unwrap());
+        steps.take()
+    }
+
+    #[test]
+    fn a_start_is_linear_in_watched_tables() {
+        let directory = tempfile::tempdir().unwrap();
+        assert_linear(|count| {
+            let (path, tables) = chain_of_tables(directory.path(), count);
+            // Chosen columns and another spelling each need further lookups.
+            let add = |watched: Watched, table: &String| {
+                watched.table_columns(&table.to_uppercase(), &["name"])
+            };
+            steps_of_a_start(&path, |watched| tables.iter().try_fold(watched, add))
+        });
+    }
+
+    #[test]
+    fn a_start_is_linear_in_unwatched_tables() {
+        let directory = tempfile::tempdir().unwrap();
+        assert_linear(|count| {
+            let (path, _) = chain_of_tables(directory.path(), count);
+            steps_of_a_start(&path, |watched| watched.table("t0"))
+        });
     }
 }

@@ -2,11 +2,13 @@
 
 use rusqlite::Connection;
 
+use crate::capture::definitions::Definitions;
 use crate::capture::schema::{Column, ROWID_NAMES, Table, quote};
 use crate::capture::triggers::image;
 use crate::error::{Doing as _, Error};
 use crate::history::log::Shape;
 
+#[derive(Debug)]
 pub(super) struct Layout {
     /// Selects all rows, with the cells that `shape` expects.
     pub(super) query: String,
@@ -15,14 +17,34 @@ pub(super) struct Layout {
 }
 
 impl Layout {
+    /// Returns the name of a table as it was created, or the reason why this mode cannot read it.
+    pub(super) fn check(
+        connection: &Connection,
+        definitions: &Definitions,
+        name: &str,
+    ) -> Result<String, Error> {
+        match Table::inspect_any_width(connection, definitions, name, None) {
+            Err(Error::NoPrimaryKey { table }) => Self::by_rowid(connection, &table).map(|_| table),
+            table => Ok(table?.name),
+        }
+    }
+
     /// Returns `None` if the table is missing.
-    pub(super) fn inspect(connection: &Connection, name: &str) -> Result<Option<Self>, Error> {
-        match Table::inspect_watched(connection, name, None) {
-            Ok(table) => Ok(Some(Self {
-                query: select(&image(&table), name),
-                shape: Shape::of(&table),
-                columns: table.columns,
-            })),
+    pub(super) fn inspect(
+        connection: &Connection,
+        definitions: &Definitions,
+        name: &str,
+    ) -> Result<Option<Self>, Error> {
+        match Table::inspect_any_width(connection, definitions, name, None) {
+            Ok(mut table) => {
+                // The keys keep their spelling, even if a migration has changed the case of the name.
+                name.clone_into(&mut table.name);
+                Ok(Some(Self {
+                    query: select(&image(&table), name),
+                    shape: Shape::of(&table),
+                    columns: table.columns,
+                }))
+            }
             Err(Error::NoPrimaryKey { .. }) => Self::by_rowid(connection, name).map(Some),
             Err(Error::NoSuchTable { .. } | Error::NotATable { .. }) => Ok(None),
             Err(error) => Err(error),
@@ -30,7 +52,7 @@ impl Layout {
     }
 
     /// Inspects a table without a key. The read-only mode has no log to replay, so the rowid will do.
-    pub(super) fn by_rowid(connection: &Connection, table: &str) -> Result<Self, Error> {
+    fn by_rowid(connection: &Connection, table: &str) -> Result<Self, Error> {
         let mut columns = Column::all(connection, table).doing("read the columns of a table")?;
         let is_free = |name: &&str| !columns.iter().any(|column| column.is_called(name));
         let Some(rowid) = ROWID_NAMES.into_iter().find(is_free) else {

@@ -5,6 +5,7 @@
 
 use std::hash::{BuildHasher as _, Hash as _, RandomState};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 use std::{io, iter};
 
@@ -15,6 +16,7 @@ use rusqlite::Connection;
 use super::cells::Cells;
 use super::file::{self, Stamp};
 use super::layout::Layout;
+use crate::capture::definitions::Definitions;
 use crate::capture::references;
 use crate::capture::settings::Settings;
 use crate::error::{Doing as _, Error};
@@ -30,26 +32,32 @@ pub(super) struct Tables {
     pub(super) names: Vec<String>,
     pub(super) max_bytes: usize,
     pub(super) schema: Schema,
-    /// The statements of the database that `schema` describes.
-    described: String,
+    /// The layouts of the last read, which `schema` describes.
+    layouts: Option<Arc<Layouts>>,
     /// Its key is random, so that nobody can choose a row that hides a change.
     hasher: RandomState,
 }
 
+/// How to read the tables while the schema stays the same.
+#[derive(Debug)]
+struct Layouts {
+    /// The SQL of the whole schema. Its version would not do, because a replaced file may have the same one.
+    statements: String,
+    /// One for each name, with the columns as consumers see them. `None` if the table is missing.
+    tables: Vec<Option<(Layout, Vec<schema::Column>)>>,
+}
+
 /// The watched tables in one transaction.
 pub(super) struct Snapshot {
-    statements: String,
+    layouts: Arc<Layouts>,
     /// One for each name. `None` if the table is missing.
     tables: Vec<Option<CopiedTable>>,
 }
 
 struct CopiedTable {
-    layout: Layout,
     cells: Cells,
     /// Whether the copy stopped at the limit. Only encoding finds the exact sizes, so an earlier table may be to blame.
     is_truncated: bool,
-    /// `None` if the schema already describes the table.
-    columns: Option<Vec<schema::Column>>,
 }
 
 impl Tables {
@@ -78,9 +86,14 @@ impl Tables {
     ) -> Result<Difference, Error> {
         let mut difference = Difference::default();
         let mut total = 0;
-        for (name, table) in self.names.iter().zip(snapshot.tables) {
+        let is_described = self
+            .layouts
+            .as_ref()
+            .is_some_and(|last| Arc::ptr_eq(last, &snapshot.layouts));
+        let tables = iter::zip(&snapshot.layouts.tables, snapshot.tables);
+        for (name, (layout, table)) in self.names.iter().zip(tables) {
             total += last.rows_of(name).map(size_of_row).sum::<usize>();
-            let Some(mut table) = table else {
+            let (Some((layout, columns)), Some(table)) = (layout, table) else {
                 self.check_size(name, total)?;
                 difference.missing.push(name.clone());
                 continue;
@@ -88,14 +101,13 @@ impl Tables {
             if table.is_truncated {
                 return Err(self.too_large(name));
             }
-            let columns = table.columns.take();
-            self.compare_table(name, table, last, &mut total, &mut difference)?;
+            self.compare_table(name, layout, table, last, &mut total, &mut difference)?;
             self.check_size(name, total)?;
-            if let Some(columns) = columns {
-                self.schema.set(name, columns);
+            if !is_described {
+                self.schema.set(name, columns.iter().cloned());
             }
         }
-        self.described = snapshot.statements;
+        self.layouts = Some(snapshot.layouts);
         difference.gone.sort_unstable();
         difference
             .added
@@ -107,12 +119,13 @@ impl Tables {
     fn compare_table(
         &self,
         name: &str,
+        layout: &Layout,
         table: CopiedTable,
         last: &State,
         total: &mut usize,
         difference: &mut Difference,
     ) -> Result<(), Error> {
-        let Layout { query, shape, .. } = &table.layout;
+        let Layout { query, shape, .. } = layout;
         let mut seed = self.hasher.build_hasher();
         (query, shape.keys()).hash(&mut seed);
         let hashes = table.cells.hashes(&seed);
@@ -158,32 +171,52 @@ impl Tables {
         }
         let settings = Settings::salvage(connection, Settings::default());
         let settings = settings.doing("read the choices of columns")?;
-        let is_described = self.described == statements;
-        let mut tables = Vec::new();
-        let mut total = 0;
-        for name in &self.names {
-            if settings
+        let has_choice = |name: &&String| {
+            settings
                 .find(name)
                 .is_some_and(|choice| choice.columns.is_some())
-            {
-                let table = name.clone();
-                return Err(Error::HasChosenColumns { table });
-            }
-            tables.push(self.copy_table(connection, name, is_described, &mut total)?);
+        };
+        if let Some(table) = self.names.iter().find(has_choice).cloned() {
+            return Err(Error::HasChosenColumns { table });
         }
-        Ok(Snapshot { statements, tables })
+        let layouts = match &self.layouts {
+            Some(last) if last.statements == statements => Arc::clone(last),
+            _ => Arc::new(self.inspect(connection, statements)?),
+        };
+        let mut tables = Vec::new();
+        let mut total = 0;
+        for table in &layouts.tables {
+            let copied = table
+                .as_ref()
+                .map(|(layout, _)| self.copy_table(connection, layout, &mut total));
+            tables.push(copied.transpose()?);
+        }
+        Ok(Snapshot { layouts, tables })
+    }
+
+    fn inspect(&self, connection: &Connection, statements: String) -> Result<Layouts, Error> {
+        let definitions = Definitions::read(connection)?;
+        let inspect = |name: &String| {
+            let Some(layout) = Layout::inspect(connection, &definitions, name)? else {
+                return Ok(None);
+            };
+            let columns = references::describe(connection, &definitions, name, &layout.columns)?;
+            Ok(Some((layout, columns)))
+        };
+        let tables = self
+            .names
+            .iter()
+            .map(inspect)
+            .collect::<Result<_, Error>>()?;
+        Ok(Layouts { statements, tables })
     }
 
     fn copy_table(
         &self,
         connection: &Connection,
-        name: &str,
-        is_described: bool,
+        layout: &Layout,
         total: &mut usize,
-    ) -> Result<Option<CopiedTable>, Error> {
-        let Some(layout) = Layout::inspect(connection, name)? else {
-            return Ok(None);
-        };
+    ) -> Result<CopiedTable, Error> {
         let doing = "read a table";
         let mut statement = connection.prepare(&layout.query).doing(doing)?;
         let mut cells = Cells::new(statement.column_count());
@@ -193,17 +226,10 @@ impl Tables {
         {
             *total += cells.push(row).doing(doing)? + ROW_OVERHEAD;
         }
-        let columns = if is_described {
-            None
-        } else {
-            Some(references::describe(connection, name, &layout.columns)?)
-        };
-        Ok(Some(CopiedTable {
-            layout,
+        Ok(CopiedTable {
             cells,
             is_truncated: *total > self.max_bytes,
-            columns,
-        }))
+        })
     }
 
     fn too_large(&self, table: &str) -> Error {
@@ -250,6 +276,7 @@ fn keeps(mut old: Vec<u64>, mut new: Vec<u64>) -> impl Fn(u64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::capture::scale_tests::{Steps, assert_linear, chain_of_tables};
     use crate::follow::latest::Latest;
 
     /// A watched table `t` with a rollback journal, and a writer that waits for no lock.
@@ -324,6 +351,37 @@ mod tests {
             let wanted = format!(r#"{{"a":"{}","b":-{i}}}"#, "00".repeat(i * i * i));
             assert!(rows[format!("t/{i}").as_bytes()].value == wanted, "row {i}");
         }
+    }
+
+    /// Returns the steps of the first read of so many tables, of the second read, and of plain `SELECT`s.
+    fn steps_of_reads(count: usize) -> [u64; 3] {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, names) = chain_of_tables(directory.path(), count);
+        let mut connection = Connection::open(&path).unwrap();
+        let mut tables = Tables::new(path, usize::MAX);
+        tables.names = names;
+        let steps = Steps::count_on(&mut connection);
+        let [first, second] = [(); 2].map(|()| {
+            let snapshot = tables.copy_all(&connection).unwrap();
+            tables.compare(snapshot, &State::default()).unwrap();
+            steps.take()
+        });
+        for name in &tables.names {
+            let select = format!("SELECT * FROM {name}");
+            crate::capture::schema::query(&connection, &select, [], |_| Ok(())).unwrap();
+        }
+        [first, second, steps.take()]
+    }
+
+    #[test]
+    fn the_first_read_is_linear_in_tables() {
+        assert_linear(|count| steps_of_reads(count)[0]);
+    }
+
+    #[test]
+    fn later_reads_cost_little_beyond_their_selects() {
+        let [_, read, selects] = steps_of_reads(100);
+        assert!(read <= 3 * selects, "{read} steps instead of {selects}");
     }
 
     #[test]

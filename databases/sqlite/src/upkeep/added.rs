@@ -3,24 +3,25 @@
 //! SQLite inserts a comma and the new definition after the last column, and leaves the rest of the table's SQL alone.
 //! The catalog has the earlier length of that SQL, so the added definitions must account for the whole difference.
 
-use rusqlite::{Connection, OptionalExtension as _};
+use rusqlite::Connection;
 
-use crate::capture::schema::{Column, value};
+use crate::capture::definitions::{Definitions, Kind};
+use crate::capture::schema::Column;
 use crate::capture::tokens::tokenize;
 
 /// The last columns of a table, if their definitions have exactly `growth` characters. Otherwise none.
 pub(super) fn columns(
     connection: &Connection,
+    definitions: &Definitions,
     table: &str,
     growth: usize,
 ) -> rusqlite::Result<Vec<String>> {
-    let select =
-        "SELECT sql FROM sqlite_master WHERE type = 'table' AND name = ?1 AND rootpage > 0";
-    let Some(sql) = value::<String>(connection, select, [table]).optional()? else {
+    let Some(definition) = definitions.find(Kind::Table, table) else {
         return Ok(Vec::new());
     };
+    let sql = definition.sql()?;
     let columns = Column::all(connection, table)?;
-    let mut ends = definition_ends(&sql);
+    let mut ends = definition_ends(sql);
     // The table's constraints follow its columns.
     ends.truncate(columns.len());
     let last = ends.last().copied().unwrap_or(0);

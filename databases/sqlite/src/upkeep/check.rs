@@ -19,6 +19,7 @@ use std::collections::BTreeSet;
 use rusqlite::Connection;
 
 use crate::capture::catalog::Catalog;
+use crate::capture::definitions::Definitions;
 use crate::capture::schema::{Column, Table, query, value};
 use crate::capture::settings::Settings;
 use crate::capture::{choices, shadow, state};
@@ -27,14 +28,8 @@ use crate::history::doubts::{self, Migrated};
 use crate::history::ends::Ends;
 use crate::history::log::Shape;
 use crate::upkeep::added;
-use crate::upkeep::objects::{Found, existing, inspect, wanted};
+use crate::upkeep::objects::{Found, Inspection, Inspector, existing, inspect, wanted};
 
-/// The tables that have a newer trigger than ours. SQLite runs it first, and `RAISE(IGNORE)` or a failure in it skips
-/// the older ones.
-const OVERTAKEN: &str = "SELECT own.tbl_name FROM sqlite_master AS own, sqlite_master AS other \
-    WHERE own.type = 'trigger' AND own.name = 'kvwatch_insert_' || own.tbl_name AND other.type = 'trigger' \
-    AND other.rowid > own.rowid AND other.tbl_name = own.tbl_name COLLATE NOCASE \
-    AND other.name NOT LIKE 'kvwatch\\_%' ESCAPE '\\'";
 /// The tables with a trigger of ours after a row of `sqlite_master`. A trigger that is created again comes last.
 const CREATED_AFTER: &str = "SELECT tbl_name FROM sqlite_master WHERE type = 'trigger' AND name GLOB 'kvwatch_*' \
     AND tbl_name NOT IN ('kvwatch_due', 'kvwatch_log', 'kvwatch_notes') AND rowid > ?1";
@@ -59,7 +54,11 @@ const HAS_UNKNOWN_INDEX: &str = "SELECT EXISTS (SELECT 1 FROM sqlite_master AS o
 ///
 /// While nothing at all has changed, the triggers are sound whichever release wrote them. Followers of two releases
 /// would otherwise replace each other's triggers for ever.
-pub(crate) fn migrated(connection: &Connection, ends: &Ends) -> Result<Option<Migrated>, Error> {
+pub(crate) fn migrated(
+    connection: &Connection,
+    ends: &Ends,
+    inspector: &mut Inspector,
+) -> Result<Option<Migrated>, Error> {
     let doing = "check the triggers";
     let checked = Catalog::checked(connection, ends.connection()).doing(doing)?;
     let now = Catalog::read(connection).doing(doing)?;
@@ -68,7 +67,8 @@ pub(crate) fn migrated(connection: &Connection, ends: &Ends) -> Result<Option<Mi
     let Some(checked) = checked.filter(is_logged) else {
         return Ok(Some(Migrated::Any));
     };
-    let settings = Settings::load(connection).doing(doing)?;
+    let inspection = inspector.inspect(connection)?;
+    let settings = &inspection.settings;
     let is_explained = now.explains(&checked);
     let compare = if now.other_statements(&checked) >= TO_RESTORE_ORDER {
         Compare::Origin
@@ -79,7 +79,7 @@ pub(crate) fn migrated(connection: &Connection, ends: &Ends) -> Result<Option<Mi
     } else {
         Compare::Sql
     };
-    let outdated = outdated(connection, compare)?;
+    let outdated = outdated(connection, inspection, compare)?;
     // The triggers may fit an altered table: its column was dropped and added again, or it has come back without a key.
     let altered = now
         .changes(&checked)
@@ -95,7 +95,13 @@ pub(crate) fn migrated(connection: &Connection, ends: &Ends) -> Result<Option<Mi
         }
         return Ok(Some(Migrated::Only {
             tables: Vec::from_iter(tables),
-            widened: widened(connection, &settings, &checked, compare)?,
+            widened: widened(
+                connection,
+                &inspection.definitions,
+                settings,
+                &checked,
+                compare,
+            )?,
         }));
     }
     if !outdated.is_empty() {
@@ -111,6 +117,7 @@ pub(crate) fn migrated(connection: &Connection, ends: &Ends) -> Result<Option<Mi
 /// columns correctly.
 fn widened(
     connection: &Connection,
+    definitions: &Definitions,
     settings: &Settings,
     checked: &Catalog,
     mut compare: Compare,
@@ -119,9 +126,9 @@ fn widened(
     let now = Catalog::read(connection).doing(doing)?;
     let mut widened = Vec::new();
     let mut added_columns = 0;
-    let mut found = inspect(connection, settings)?;
+    let mut found = inspect(connection, definitions, settings)?;
     for (name, growth) in now.grown_tables(checked) {
-        let added = added::columns(connection, name, growth).doing(doing)?;
+        let added = added::columns(connection, definitions, name, growth).doing(doing)?;
         if added.is_empty() {
             continue;
         }
@@ -147,7 +154,7 @@ fn widened(
     }
     // The table stays in doubt if its triggers would differ even without the new columns. Causes are a rename, a dropped column
     // or a unique index, and can be a new column that is called `rowid`, `_rowid_` or `oid`, or that cascades into its own table.
-    let outdated = outdated_among(connection, settings, &found, compare)?;
+    let outdated = outdated_among(connection, definitions, settings, &found, compare)?;
     widened.retain(|table| !choices::contains(&outdated, table));
     Ok(widened)
 }
@@ -197,22 +204,27 @@ fn fit_despite(
 /// [`dropped`](crate::capture::dropped) tables.
 pub(crate) fn lost_table(
     connection: &Connection,
-    settings: &Settings,
+    inspection: &Inspection,
     needed: &[String],
     dropped: &[String],
 ) -> Result<Option<LostTable>, Error> {
+    let Inspection {
+        definitions,
+        settings,
+        found,
+    } = inspection;
     let is_needed = |table: &str| {
         needed.is_empty() || needed.iter().any(|name| name.eq_ignore_ascii_case(table))
     };
-    for (choice, table) in inspect(connection, settings)? {
+    for (choice, table) in found {
         if let Err(cause) = table
             && is_needed(&choice.table)
             && !choices::contains(dropped, &choice.table)
         {
-            return Ok(Some(if shadow::is_shadow(connection, &choice.table)? {
+            return Ok(Some(if shadow::is_shadow(definitions, &choice.table) {
                 LostTable::because(&choice.table, "is a shadow table of a virtual table")
             } else {
-                LostTable::new(&choice.table, &cause)
+                LostTable::new(&choice.table, cause)
             }));
         }
     }
@@ -220,7 +232,7 @@ pub(crate) fn lost_table(
         if settings.tables.iter().any(|choice| choice.table == *name) {
             continue;
         }
-        match Table::inspect(connection, name) {
+        match Table::inspect(connection, definitions, name, None) {
             Err(Error::NoSuchTable { .. }) => {}
             Err(error @ Error::Sqlite { .. }) => return Err(error),
             _ => {
@@ -248,20 +260,28 @@ pub(crate) enum Compare {
 }
 
 /// The tables whose triggers are overtaken, or differ from new ones.
-pub(crate) fn outdated(connection: &Connection, compare: Compare) -> Result<Vec<String>, Error> {
-    let settings = Settings::load(connection).doing("check the triggers")?;
-    let found = inspect(connection, &settings)?;
-    outdated_among(connection, &settings, &found, compare)
+pub(crate) fn outdated(
+    connection: &Connection,
+    inspection: &Inspection,
+    compare: Compare,
+) -> Result<Vec<String>, Error> {
+    let Inspection {
+        definitions,
+        settings,
+        found,
+    } = inspection;
+    outdated_among(connection, definitions, settings, found, compare)
 }
 
 fn outdated_among(
     connection: &Connection,
+    definitions: &Definitions,
     settings: &Settings,
-    found: &[Found<'_>],
+    found: &[Found],
     compare: Compare,
 ) -> Result<Vec<String>, Error> {
     let check = || {
-        let mut outdated = query(connection, OVERTAKEN, [], |row| row.get(0))?;
+        let mut outdated = definitions.overtaken_tables();
         for (choice, table) in found {
             let sql = "SELECT shape FROM kvwatch_tables WHERE name = ?1";
             let logged: Option<i64> = value(connection, sql, [&choice.table])?;

@@ -9,6 +9,7 @@ use serde_json::json;
 
 use crate::capture::catalog::Catalog;
 use crate::capture::choices::{self, Choices};
+use crate::capture::definitions::Definitions;
 use crate::capture::schema::{Table, query, quote, value};
 use crate::capture::settings::{Choice, Settings};
 use crate::capture::state::{self, GAP, Position, unless_dropped};
@@ -21,7 +22,7 @@ use crate::history::ends::{End, Ends};
 use crate::history::log::Shape;
 use crate::history::positions;
 use crate::upkeep::check::migrated;
-use crate::upkeep::objects::{OWN, inspect, wanted, widest_note};
+use crate::upkeep::objects::{Inspector, OWN, inspect, wanted, widest_note};
 use crate::upkeep::types::declare_types;
 
 /// A table that is watched from now on beside others gets its rows into the log, if it has no more than this.
@@ -47,7 +48,7 @@ fn replace_objects(
     settings: &Settings,
     is_suspended: bool,
 ) -> Result<(), Error> {
-    let found = inspect(connection, settings)?;
+    let found = inspect(connection, &Definitions::read(connection)?, settings)?;
     let install = || {
         drop_triggers(connection)?;
         retention::store(connection, settings.retention)?;
@@ -105,7 +106,7 @@ pub(crate) fn repair(connection: &Connection, ends: &Ends) -> Result<(), Error> 
     if is_suspended(connection).doing(doing)? {
         return Ok(());
     }
-    let Some(migrated) = migrated(connection, ends)? else {
+    let Some(migrated) = migrated(connection, ends, &mut Inspector::default())? else {
         return Ok(());
     };
     let mut doubts = DoubtfulRanges::load(connection).doing(doing)?;
@@ -162,8 +163,17 @@ pub(crate) fn rebuild(
 }
 
 /// Tells those who follow the log already about the rows of a new table.
-pub(crate) fn announce_rows(connection: &Connection, choice: &Choice) -> Result<(), Error> {
-    let table = Table::inspect_watched(connection, &choice.table, choice.columns.as_deref())?;
+pub(crate) fn announce_rows(
+    connection: &Connection,
+    definitions: &Definitions,
+    choice: &Choice,
+) -> Result<(), Error> {
+    let table = Table::inspect_watched(
+        connection,
+        definitions,
+        &choice.table,
+        choice.columns.as_deref(),
+    )?;
     let from = format!("FROM {}", quote(&table.name));
     let announce = || {
         let count = format!("SELECT count(*) FROM (SELECT 1 {from} LIMIT {MAX_COPIED_ROWS} + 1)");
@@ -206,7 +216,7 @@ pub(crate) fn drop_triggers(connection: &Connection) -> rusqlite::Result<()> {
 /// Drops the triggers for a migration, which takes at most this long.
 pub(crate) fn suspend(connection: &Connection, ends: &Ends, limit: Duration) -> Result<(), Error> {
     let is_trusted = matches!(
-        migrated(connection, ends)?,
+        migrated(connection, ends, &mut Inspector::default())?,
         None | Some(Migrated::Unwatched)
     );
     let suspend = || {

@@ -12,6 +12,7 @@ use crate::capture::state::{self, COLUMNS, FORMAT, Position, log_columns, unless
 use crate::capture::triggers::size;
 use crate::error::{Doing as _, Error};
 use crate::history::ends::Ends;
+use crate::upkeep::objects::Inspector;
 use crate::upkeep::{check, install};
 
 /// Format 1 created the trigger `kvwatch_last` after its others. Any of them that is newer was created by somebody
@@ -46,7 +47,12 @@ pub(crate) fn upgrade(
         Ok(is_complete && !value::<bool>(connection, LACKS_TRIGGERS, [])?)
     };
     Ok(convert().doing("migrate the log")?
-        && check::outdated(connection, check::Compare::Columns)?.is_empty())
+        && check::outdated(
+            connection,
+            Inspector::default().inspect(connection)?,
+            check::Compare::Columns,
+        )?
+        .is_empty())
 }
 
 /// Whether the triggers and unique indexes are still those that a follower of format 2 has checked. The rows of that

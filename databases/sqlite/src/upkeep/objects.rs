@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
+use crate::capture::cascades::Cascades;
 use crate::capture::conflicts::Conflicts;
+use crate::capture::definitions::Definitions;
 use crate::capture::schema::{Object, Table, query};
 use crate::capture::settings::{Choice, Settings};
 use crate::capture::state::{self, SPARE};
@@ -18,27 +20,71 @@ pub(super) const OWN: &str = "FROM sqlite_master WHERE type = 'trigger' AND name
     OR type = 'table' AND name GLOB 'kvwatch_spare_*'";
 
 /// A watched table as the schema has it now, or the reason why it cannot be logged.
-pub(super) type Found<'a> = (&'a Choice, Result<(Table, Conflicts), Error>);
+pub(super) type Found = (Choice, Result<(Table, Conflicts), Error>);
 
-pub(super) fn inspect<'a>(
+/// The watched tables in one version of the schema.
+#[derive(Debug)]
+pub(crate) struct Inspection {
+    pub(crate) definitions: Definitions,
+    pub(super) settings: Settings,
+    pub(super) found: Vec<Found>,
+}
+
+/// Shares an [`Inspection`] among the checks of one start or one migration.
+///
+/// The version of the schema covers the settings too, because an installation replaces the triggers. Do not keep an
+/// inspector after a rollback, because SQLite then uses the same version again.
+#[derive(Debug, Default)]
+pub(crate) struct Inspector(Option<Inspection>);
+
+impl Inspector {
+    /// Inspects the watched tables, unless the schema is unchanged since the last call. Call it within a transaction.
+    pub(crate) fn inspect(&mut self, connection: &Connection) -> Result<&Inspection, Error> {
+        let inspection = match self.0.take() {
+            Some(last) if last.definitions.is_current(connection)? => last,
+            _ => {
+                let definitions = Definitions::read(connection)?;
+                let settings = Settings::load(connection).doing("check the triggers")?;
+                let found = inspect(connection, &definitions, &settings)?;
+                Inspection {
+                    definitions,
+                    settings,
+                    found,
+                }
+            }
+        };
+        Ok(self.0.insert(inspection))
+    }
+}
+
+pub(super) fn inspect(
     connection: &Connection,
-    settings: &'a Settings,
-) -> Result<Vec<Found<'a>>, Error> {
-    let inspect = |choice: &'a Choice| {
-        let table = shadow::refuse(connection, &choice.table).and_then(|()| {
-            Table::inspect_watched(connection, &choice.table, choice.columns.as_deref())
+    definitions: &Definitions,
+    settings: &Settings,
+) -> Result<Vec<Found>, Error> {
+    let cascades = Cascades::read(connection, definitions).doing("read the foreign keys")?;
+    let inspect = |choice: &Choice| {
+        let table = shadow::refuse(definitions, &choice.table).and_then(|()| {
+            Table::inspect_watched(
+                connection,
+                definitions,
+                &choice.table,
+                choice.columns.as_deref(),
+            )
         });
-        let conflicts = |table: &Table| Conflicts::of(connection, table).doing("read the indexes");
+        let conflicts = |table: &Table| {
+            Conflicts::of(connection, definitions, &cascades, table).doing("read the indexes")
+        };
         match table.and_then(|table| conflicts(&table).map(|conflicts| (table, conflicts))) {
             Err(error @ Error::Sqlite { .. }) => Err(error),
-            found => Ok((choice, found)),
+            found => Ok((choice.clone(), found)),
         }
     };
     settings.tables.iter().map(inspect).collect()
 }
 
 /// The most values that a trigger notes for a `REPLACE`.
-pub(super) fn widest_note(found: &[Found<'_>]) -> usize {
+pub(super) fn widest_note(found: &[Found]) -> usize {
     let tables = found.iter().filter_map(|(_, table)| table.as_ref().ok());
     let noting = tables.filter(|(_, conflicts)| !conflicts.lookups.is_empty());
     noting
@@ -51,7 +97,7 @@ pub(super) fn widest_note(found: &[Found<'_>]) -> usize {
 pub(super) fn wanted(
     connection: &Connection,
     settings: &Settings,
-    found: &[Found<'_>],
+    found: &[Found],
 ) -> rusqlite::Result<Vec<Object>> {
     let trim = &retention::trim_if_due(settings.retention);
     let mut wanted = Vec::from(retention::triggers(settings.retention));

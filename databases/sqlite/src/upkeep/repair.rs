@@ -19,6 +19,7 @@ use crate::error::{Doing as _, Error, LostTable};
 use crate::file::{self, headers, migration_lock};
 use crate::history::doubts::{DoubtfulRanges, Migrated};
 use crate::history::ends::Ends;
+use crate::upkeep::objects::Inspector;
 use crate::upkeep::{check, install};
 
 /// Commits put a repair off for at most so many delays after a change of the schema.
@@ -148,6 +149,7 @@ impl Repairer {
         &mut self,
         log: &Connection,
         ends: &Ends,
+        mut inspector: Inspector,
     ) -> Result<Option<Migrated>, Error> {
         let doing = "check the triggers";
         let schema = Some(state::schema_version(log).doing(doing)?);
@@ -159,10 +161,11 @@ impl Repairer {
             return Ok(Some(Migrated::Any));
         }
         self.settings = Settings::load(log).doing(doing)?;
-        let migrated = check::migrated(log, ends)?;
+        let migrated = check::migrated(log, ends, &mut inspector)?;
         if migrated.is_none() {
             self.note_dropped(dropped::except(log, &self.named).doing(doing)?);
-            self.lost = check::lost_table(log, &self.settings, &self.needed, &self.dropped)?;
+            self.lost =
+                check::lost_table(log, inspector.inspect(log)?, &self.needed, &self.dropped)?;
             let installed = state::get(log, "installed").doing(doing)?;
             self.checked = Some(Catalog::read(log).doing(doing)?).zip(installed);
             self.schema = schema;

@@ -41,7 +41,10 @@ struct Narrowed {
 impl Shape {
     /// The number of the shape that this table has now, if it was stored.
     pub(crate) fn find(connection: &Connection, table: &Table) -> rusqlite::Result<Option<i64>> {
-        let sql = "SELECT id FROM kvwatch_shapes WHERE (name, columns, keys, rowid) = (?, ?, ?, ?)";
+        // The shapes have no index, so try the installed one before a scan.
+        let sql = "SELECT id FROM kvwatch_shapes WHERE id = (SELECT shape FROM kvwatch_tables WHERE name = ?1) \
+                   AND (name, columns, keys, rowid) = (?1, ?2, ?3, ?4) \
+                   UNION ALL SELECT id FROM kvwatch_shapes WHERE (name, columns, keys, rowid) = (?1, ?2, ?3, ?4)";
         value(connection, sql, Self::stored(table)).optional()
     }
 
