@@ -14,6 +14,7 @@
 //! | `unfollowed` | the size of the log while no follower runs |
 //! | `memory` | the memory of a follower with a backlog |
 //! | `read-only` | the read-only mode at several table sizes |
+//! | `tables` | a start, an installation and a read-only poll with hundreds of tables |
 //!
 //! Without a topic it measures all. Its files are in a temporary directory within DIRECTORY, or within the current one.
 
@@ -26,6 +27,7 @@ mod latency;
 mod locks;
 mod log;
 mod read_only;
+mod tables;
 
 use std::env;
 use std::path::Path;
@@ -35,7 +37,7 @@ use database::Result;
 
 type Topic = (&'static str, fn(&Path) -> Result<()>);
 
-const TOPICS: [Topic; 11] = [
+const TOPICS: [Topic; 12] = [
     ("commits", commits::commits),
     ("connections", connections::connections),
     ("indexes", indexes::indexes),
@@ -47,6 +49,7 @@ const TOPICS: [Topic; 11] = [
     ("unfollowed", log::unfollowed),
     ("memory", log::memory),
     ("read-only", read_only::read_only),
+    ("tables", tables::tables),
 ];
 
 fn main() -> Result<()> {
