@@ -7,6 +7,7 @@
 //!   stream    the rows and events of some groups, as one client sees them
 //!   audience  the tables that anybody can read
 //!     policy    the tables and their rules
+//!       constant  a value in a condition
 //!       group     a group, and its keys in the hub
 //!       list      the members of a list in a column
 //!       value     the conversion of a value to the type of a column
@@ -16,6 +17,7 @@
 //! connection: `rows` serves the hook of `kvwatch-rows`, and `users` and `stream` that of `kvwatch-http`.
 
 mod audience;
+mod constant;
 mod group;
 mod list;
 mod plan;

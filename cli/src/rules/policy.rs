@@ -1,12 +1,13 @@
 //! The derived tables and their rules, as they fit the schema.
 
+use std::collections::HashSet;
 use std::ops::Range;
 
 use kvwatch::Selector;
 use kvwatch::mirror::View;
-use kvwatch_rows::encoding::Cell;
 use kvwatch_rows::schema::Kind;
 
+use super::constant::Constant;
 use super::group::{Group, MEMBERS};
 use super::list::List;
 use super::value::Shape;
@@ -63,7 +64,7 @@ pub(super) enum Layout {
 pub(super) struct Condition {
     pub(super) column: String,
     /// The column must have one of these, or none if the test is negated.
-    pub(super) values: Vec<Cell>,
+    pub(super) values: HashSet<Constant>,
     pub(super) is_negated: bool,
 }
 

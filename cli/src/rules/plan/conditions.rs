@@ -9,6 +9,7 @@ use super::catalog::table_name;
 use super::error::{Cause, PlanError};
 use super::tables::Planner;
 use crate::args::{self, Label, RuleFlag};
+use crate::rules::constant::Constant;
 use crate::rules::policy::Condition;
 
 impl Planner<'_> {
@@ -107,7 +108,7 @@ impl Planner<'_> {
             }
             let new = self.condition(nth, column, flag, &rule.label)?;
             let excludes = |known: &Condition| {
-                let shares_value = known.values.iter().any(|value| new.values.contains(value));
+                let shares_value = !known.values.is_disjoint(&new.values);
                 known.column == new.column && shares_value == (known.is_negated != new.is_negated)
             };
             if conditions.iter().any(excludes) {
@@ -155,7 +156,7 @@ impl Planner<'_> {
         }
         Ok(Condition {
             column: column.name,
-            values,
+            values: values.into_iter().map(Constant).collect(),
             is_negated: flag.is_negated,
         })
     }

@@ -5,6 +5,7 @@ use kvwatch::mirror::{View, pack};
 use kvwatch_rows::RekeyError;
 use kvwatch_rows::derived::RawRow;
 
+use crate::rules::constant::Constant;
 use crate::rules::policy::{Condition, Table};
 
 /// An original row that meets the conditions of its table.
@@ -58,7 +59,7 @@ impl Row<'_> {
     pub(super) fn meets(&self, conditions: &[Condition]) -> Result<bool, RekeyError> {
         for condition in conditions {
             let cell = self.columns.cell(&condition.column)?;
-            if condition.values.contains(&cell) == condition.is_negated {
+            if condition.values.contains(&Constant(cell)) == condition.is_negated {
                 return Ok(false);
             }
         }
