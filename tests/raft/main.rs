@@ -6,6 +6,7 @@ mod client;
 mod grpc;
 mod history;
 mod members;
+mod purge;
 mod reads;
 mod schedule;
 mod served;

@@ -107,8 +107,8 @@ impl Cluster {
     /// # Errors
     /// If the node cannot be started.
     pub async fn start_empty_node(&mut self, id: u64) -> Result<(), AnyError> {
-        self.start_node(id, Log::default(), SnapshotFile::default())
-            .await
+        let file = SnapshotFile::default();
+        self.start_node(id, Log::new(file.clone()), file).await
     }
 
     /// Starts a node from its log and its snapshot.

@@ -5,17 +5,27 @@ use std::fmt::Debug;
 use std::mem;
 use std::ops::RangeBounds;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use openraft::storage::{LogFlushed, RaftLogStorage};
-use openraft::{Entry, LogId, LogState, OptionalSend, RaftLogReader, StorageError, Vote};
+use openraft::{
+    AnyError, Entry, LogId, LogState, OptionalSend, RaftLogReader, StorageError, StorageIOError,
+    Vote,
+};
 use parking_lot::Mutex;
+use tokio::time::sleep;
 
-use super::state_machine::TypeConfig;
+use super::state_machine::{SnapshotFile, TypeConfig};
+
+/// How long a purge waits for its snapshot, and how often it checks.
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The log of one node. Clones share it.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Log {
     stored: Arc<Mutex<Stored>>,
+    file: SnapshotFile,
 }
 
 #[derive(Debug, Default)]
@@ -28,6 +38,13 @@ struct Stored {
 }
 
 impl Log {
+    /// An empty log, for the node that saves its snapshots in `file`.
+    #[must_use]
+    pub fn new(file: SnapshotFile) -> Self {
+        let stored = Arc::default();
+        Self { stored, file }
+    }
+
     /// The entries that were purged, as a store archives them for its backups, and then the others.
     #[must_use]
     pub fn archive(&self) -> Vec<Entry<TypeConfig>> {
@@ -105,6 +122,16 @@ impl RaftLogStorage<TypeConfig> for Log {
     }
 
     async fn purge(&mut self, upto: LogId<u64>) -> Result<(), StorageError<u64>> {
+        // openraft purges while another task still installs the snapshot. A node that is killed in between would have
+        // neither the entries nor the snapshot, and could not start again.
+        let began = Instant::now();
+        while self.file.last_applied() < Some(upto) {
+            if began.elapsed() > INSTALL_TIMEOUT {
+                let error = AnyError::error(format!("no saved snapshot contains entry {upto}"));
+                return Err(StorageIOError::write_logs(error).into());
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
         let mut stored = self.stored.lock();
         let kept = stored.entries.split_off(&(upto.index + 1));
         let purged = mem::replace(&mut stored.entries, kept);

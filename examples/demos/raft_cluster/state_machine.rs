@@ -100,6 +100,11 @@ impl SnapshotFile {
     fn read(&self) -> Option<State> {
         self.0.lock().clone()
     }
+
+    /// The last entry that the saved snapshot contains.
+    pub(super) fn last_applied(&self) -> Option<LogId<u64>> {
+        self.0.lock().as_ref()?.last_applied
+    }
 }
 
 /// The part of a node's state that others may read while entries are applied.

@@ -29,7 +29,8 @@ impl Store {
         Ok(revision)
     }
 
-    /// Applies a chunk of Raft entries. Call `ChangeLog::sync` before you purge them from the Raft log.
+    /// Applies a chunk of Raft entries. Before you purge the Raft log up to an index, wait until the hub has reached
+    /// that index, and then call `ChangeLog::sync`.
     pub fn apply(&self, chunk: &[(Revision, Vec<Command>)]) -> Committed<Revision> {
         let log = &self.0;
         log.commit_deferred(log.begin(), |it| log.database().apply(it, chunk))
