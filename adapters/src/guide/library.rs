@@ -13,6 +13,7 @@
 //! [in-memory]: https://github.com/kvwatch/kvwatch/blob/main/docs/library/raft.md#in-memory
 //! [install]: https://github.com/kvwatch/kvwatch/blob/main/README.md#install
 //! [keep-an-apply-loop-short]: crate::guide::cost#keep-an-apply-loop-short
+//! [mirror-in-a-task]: https://github.com/kvwatch/kvwatch/blob/main/docs/library/long-polls.md#read-from-a-mirror
 //! [own_store-example]: https://github.com/kvwatch/kvwatch/blob/main/examples/demos/own_store/main.rs
 //! [replay-the-stores-own-log]: https://github.com/kvwatch/kvwatch/blob/main/docs/library/replay.md#replay-the-stores-own-log
 //! [serve-any-hub]: https://github.com/kvwatch/kvwatch/blob/main/docs/etcd/grpc.md#serve-any-hub
