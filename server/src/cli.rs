@@ -11,6 +11,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use clap::CommandFactory as _;
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
@@ -39,7 +40,7 @@ pub fn main() -> ExitCode {
         tracing::warn!("{note}");
     }
     let ended = match line.command {
-        Some(command) => command.run(CommandLine::whole_command()),
+        Some(command) => command.run(CommandLine::command()),
         None => run(line.serve, &line.log),
     };
     match ended {
@@ -67,7 +68,7 @@ fn run(options: ServerOptions, log: &LogOptions) -> Result<(), AnyError> {
         tracing::warn!(%error, "cannot raise the limit of open files");
     }
     let mut runtime = Builder::new_multi_thread();
-    if let Some(threads) = options.args.threads {
+    if let Some(threads) = options.threads {
         runtime.worker_threads(threads.get());
     }
     let runtime = runtime.enable_all().build()?;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   sources         the command line, the environment and a file, in the server's words or in etcd's
-//!   options         ServerOptions and Args, each field with its flag
+//!   options         ServerOptions, each field with its flag
 //!     http, login, ui, upkeep   groups of options
 //!   listen_address, duration, text_file   values as people write them
 //! ```
@@ -21,7 +21,7 @@ pub use self::http::HttpOptions;
 pub(crate) use self::listen_address::Place;
 pub use self::listen_address::{InvalidAddress, ListenAddress};
 pub use self::login::LoginOptions;
-pub use self::options::{Args, ServerOptions};
+pub use self::options::ServerOptions;
 pub(crate) use self::options::{ProxyArgs, url_hosts};
 pub use self::ui::UiOptions;
 pub use self::upkeep::{AutoCompaction, UpkeepOptions};

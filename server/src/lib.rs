@@ -10,7 +10,7 @@
 //!   until it is compacted, and leases.
 //!
 //! A write is answered once it is on disk. After a crash, every answered write is there, and clients resume
-//! their watches. [`serve`] and [`Args`] are the older forms of [`ServerOptions`].
+//! their watches.
 //!
 //! # The path of a put
 //!
@@ -151,10 +151,9 @@ mod ui;
 
 pub use self::cli::main;
 pub use self::config::{
-    Args, AutoCompaction, HttpOptions, InvalidAddress, ListenAddress, LoginOptions, ServerOptions,
+    AutoCompaction, HttpOptions, InvalidAddress, ListenAddress, LoginOptions, ServerOptions,
     UiOptions, UpkeepOptions,
 };
 pub use self::error::AnyError;
-pub use self::serve::serve;
 pub use self::store::scrub::{Scrubbed, scrub};
 pub use self::store::{OpenError, Store, StoreOptions};

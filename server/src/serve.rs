@@ -7,7 +7,6 @@ mod upkeep;
 
 use std::convert::Infallible;
 use std::future::Future;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use kvwatch_etcd::{Etcd, gateway};
@@ -17,7 +16,7 @@ use tower_layer::Layer as _;
 
 use self::health::report_health;
 use crate::auth::users;
-use crate::config::{Args, ListenAddress, ServerOptions};
+use crate::config::{ListenAddress, ServerOptions};
 use crate::error::AnyError;
 use crate::metrics::Metrics;
 use crate::net::connection::Serves;
@@ -28,25 +27,6 @@ use crate::net::sockets::{self, Socket};
 use crate::net::tls::{Tls, own_certificate, remedy};
 use crate::store::{Store, StoreOptions};
 use crate::ui::{self, Ui};
-
-/// Serves with the options of version 0.1: see [`ServerOptions::serve`], which takes all. Calls
-/// `listening` with the address once clients can connect.
-///
-/// # Errors
-/// As [`ServerOptions::serve`].
-pub async fn serve(
-    args: Args,
-    listening: impl FnOnce(SocketAddr),
-    stop: impl Future<Output = ()>,
-) -> Result<(), AnyError> {
-    let listening = |addresses: &[ListenAddress]| {
-        // There is one: `Args` names it.
-        if let Some(address) = addresses.iter().find_map(ListenAddress::socket_address) {
-            listening(address);
-        }
-    };
-    ServerOptions::from(args).serve(listening, stop).await
-}
 
 impl ServerOptions {
     /// Serves until `stop` is ready. Calls `listening` with the addresses once clients can connect: after
@@ -66,8 +46,7 @@ impl ServerOptions {
     ) -> Result<(), AnyError> {
         tokio::pin!(stop);
         own_certificate::complete(&mut self)?;
-        let args = &self.args;
-        let tls = Tls::configured(&self).map_err(|error| remedy::of_certificates(args, error))?;
+        let tls = Tls::configured(&self).map_err(|error| remedy::of_certificates(&self, error))?;
         let guards = Guards {
             tls: tls.map(Arc::new),
             rules: Arc::new(Rules::of(&self.http)?),
@@ -77,18 +56,18 @@ impl ServerOptions {
             () = &mut stop => return Ok(()),
             bound = self.bind(guards.tls.is_some()) => bound?,
         };
-        let Some(data) = args.data.clone() else {
+        let Some(data) = self.data.clone() else {
             let proxy = proxy::options(&self)?;
-            let listener = Listener::listen(args, sockets, &guards)?;
+            let listener = Listener::listen(&self, sockets, &guards)?;
             listening(&listener.addresses(|_| true));
             return proxy::serve(proxy, listener, stop).await;
         };
         let page = Ui::bind(&self, &guards).await?;
         let logins = users::logins(&self)?;
         let options = StoreOptions {
-            history: args.history,
-            verify: !args.skip_verify,
-            accept_loss: args.accept_loss,
+            history: self.history,
+            verify: !self.skip_verify,
+            accept_loss: self.accept_loss,
         };
         // A large store takes minutes. To leave it half opened is no worse than a crash.
         let opening = task::spawn_blocking(move || Store::open(&data, &options));
@@ -97,7 +76,7 @@ impl ServerOptions {
             () = &mut stop => return Ok(()),
             opened = opening => Arc::new(opened??),
         };
-        let listener = Listener::listen(args, sockets, &guards)?;
+        let listener = Listener::listen(&self, sockets, &guards)?;
         let etcd = services::of(&self, logins, &listener, &store);
         let upkeep = upkeep::run(&self.upkeep, etcd.clone(), Arc::clone(&store));
         let upkeep = ui::beside(upkeep, page, &etcd, &store).await?;
@@ -222,10 +201,10 @@ mod tests {
 
     const FREE: &str = "127.0.0.1:0";
 
-    fn args(folder: &Path, address: &str, more: &[&str]) -> Args {
+    fn options(folder: &Path, address: &str, more: &[&str]) -> ServerOptions {
         let data = folder.join("store");
         let data = ["--data", data.to_str().unwrap(), "--listen", address];
-        Args::parse_from([&["kvwatch-server"], &data[..], more].concat())
+        ServerOptions::parse_from([&["kvwatch-server"], &data[..], more].concat())
     }
 
     #[tokio::test]
@@ -240,7 +219,7 @@ mod tests {
         let empty = folder.path().join("empty");
         std::fs::write(&empty, "").unwrap();
         let no_cert = ["--cert", empty.to_str().unwrap(), "--key", text];
-        for (address, options, said) in [
+        for (address, more, said) in [
             (FREE, &["--user-file", text][..], "is not NAME:PASSWORD"),
             (FREE, &cert, "text has no certificate: it is not PEM"),
             (
@@ -250,8 +229,8 @@ mod tests {
             ),
             (&taken, &[], "cannot listen on"),
         ] {
-            let args = args(folder.path(), address, options);
-            let served = serve(args, |_| panic!("it listens"), pending()).await;
+            let options = options(folder.path(), address, more);
+            let served = options.serve(|_| panic!("it listens"), pending()).await;
             let refused = served.unwrap_err().to_string();
             assert!(refused.contains(said), "{refused}");
             assert!(!folder.path().join("store").exists(), "{said}");
@@ -261,8 +240,8 @@ mod tests {
     #[tokio::test]
     async fn a_stop_does_not_wait_for_a_store_that_opens() {
         let folder = tempfile::tempdir().unwrap();
-        let args = args(folder.path(), FREE, &[]);
-        let served = serve(args, |_| panic!("it listens"), ready(())).await;
+        let options = options(folder.path(), FREE, &[]);
+        let served = options.serve(|_| panic!("it listens"), ready(())).await;
         served.unwrap();
     }
 }

@@ -23,7 +23,7 @@ use tonic::service::Routes;
 use self::guard::Guard;
 use self::hosts::{Hosts, check_host};
 use self::keys::Shown;
-use crate::config::{Args, ListenAddress, Place, ServerOptions};
+use crate::config::{ListenAddress, Place, ServerOptions};
 use crate::error::AnyError;
 use crate::net::connection::Serves;
 use crate::net::listener::{Guards, Listener};
@@ -33,7 +33,7 @@ use crate::store::Store;
 /// The page, once its address is bound.
 pub(crate) struct Ui {
     socket: Socket,
-    args: Args,
+    options: ServerOptions,
     guards: Guards,
     has_tls: bool,
     hosts: Hosts,
@@ -53,16 +53,15 @@ impl Ui {
         let Some(address) = &options.ui.ui else {
             return Ok(None);
         };
-        let args = &options.args;
         let has_tls = guards.tls.is_some() && address.has_tls != Some(false);
         check(address, has_tls)?;
         let bound = sockets::bind(std::slice::from_ref(address)).await;
         let mut bound = bound.map_err(|error| format!("--ui: {error}"))?;
         let socket = bound.pop().ok_or("--ui: the address was not bound")?;
-        let asks_for_certificates = has_tls && args.client_ca.is_some();
+        let asks_for_certificates = has_tls && options.client_ca.is_some();
         Ok(Some(Self {
-            hosts: Hosts::new(address, &socket.address, &args.advertise_client_urls),
-            args: args.clone(),
+            hosts: Hosts::new(address, &socket.address, &options.advertise_client_urls),
+            options: options.clone(),
             guards: guards.clone(),
             has_tls,
             socket,
@@ -84,7 +83,8 @@ impl Ui {
         let is_public = !self.hosts.is_loopback() && !self.asks_for_certificates;
         let guard = Guard { etcd, is_public };
         guard.check_address(&address).await?;
-        let listener = Listener::listen(&self.args, vec![(self.socket, Serves::Ui)], &self.guards)?;
+        let listener =
+            Listener::listen(&self.options, vec![(self.socket, Serves::Ui)], &self.guards)?;
         let scheme = if self.has_tls { "https" } else { "http" };
         if let Some(place) = address.socket_address() {
             tracing::info!("the store's page is at {scheme}://{place}/");

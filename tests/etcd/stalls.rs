@@ -1,12 +1,10 @@
 //! Slow, silent and unused connections to a server whose clock the test advances.
 
 use std::future::pending;
-use std::net::SocketAddr;
 use std::time::Duration;
 
-use clap::Parser as _;
 use kvwatch_etcd::wire::etcdserverpb::RangeRequest;
-use kvwatch_server::Args;
+use kvwatch_server::{ListenAddress, ServerOptions};
 use kvwatch_tests::etcd::{Answer, Client, Exchange, PausedClock, RawConnection};
 use kvwatch_tests::link::{Direction, Link, Piece};
 use tempfile::TempDir;
@@ -16,11 +14,11 @@ use tokio::task::spawn_blocking;
 /// Starts a server that ends with the test's runtime.
 async fn serve() -> (TempDir, String) {
     let directory = tempfile::tempdir().unwrap();
-    let data = directory.path().to_str().unwrap();
-    let args = Args::parse_from(["server", "--data", data, "--listen", "127.0.0.1:0"]);
+    let mut options = ServerOptions::new(directory.path());
+    options.listen = vec!["127.0.0.1:0".parse().unwrap()];
     let (listening, address) = oneshot::channel();
-    let listening = |address: SocketAddr| listening.send(address).unwrap();
-    tokio::spawn(kvwatch_server::serve(args, listening, pending()));
+    let listening = |addresses: &[ListenAddress]| listening.send(addresses[0].clone()).unwrap();
+    tokio::spawn(options.serve(listening, pending()));
     (directory, address.await.unwrap().to_string())
 }
 

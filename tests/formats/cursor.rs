@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kvwatch::Bookmark;
 use kvwatch_etcd::source::{Cursor, EtcdSource};
-use kvwatch_server::{Args, serve};
+use kvwatch_server::{ListenAddress, ServerOptions};
 use tokio::sync::oneshot;
 
 use crate::FIRST;
@@ -30,14 +30,12 @@ fn cursor() -> [u8; Cursor::LEN] {
 #[tokio::test(flavor = "multi_thread")]
 async fn goes_on() {
     let data = FIRST.data();
-    let folder = data.path().join("store-stopped");
-    let line = ["kvwatch-server", "--listen", "127.0.0.1:0", "--data"];
-    let line = line.into_iter().chain(folder.to_str());
-    let args = <Args as clap::Parser>::parse_from(line);
+    let mut options = ServerOptions::new(data.path().join("store-stopped"));
+    options.listen = vec!["127.0.0.1:0".parse().unwrap()];
     let (listening, address) = oneshot::channel();
     let (stop, stopped) = oneshot::channel::<()>();
-    let listening = |address| listening.send(address).unwrap();
-    let server = tokio::spawn(serve(args, listening, async { stopped.await.unwrap() }));
+    let listening = |addresses: &[ListenAddress]| listening.send(addresses[0].clone()).unwrap();
+    let server = tokio::spawn(options.serve(listening, async { stopped.await.unwrap() }));
     let endpoint = format!("http://{}", address.await.unwrap());
 
     // Only if it proves with the hash that this is the same history has the hub its epoch.

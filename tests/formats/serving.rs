@@ -12,8 +12,8 @@ pub(crate) const ALL: &str = "\0";
 /// Serves a store while `work` runs.
 pub(crate) async fn served(store: &Path, users: Option<&Path>, work: impl AsyncFnOnce(Channel)) {
     let mut options = ServerOptions::new(store);
-    options.args.listen = "127.0.0.1:0".parse().unwrap();
-    options.args.user_file = users.map(Path::to_path_buf);
+    options.listen = vec!["127.0.0.1:0".parse().unwrap()];
+    options.user_file = users.map(Path::to_path_buf);
     let (listening, address) = oneshot::channel();
     let listening = |addresses: &[ListenAddress]| {
         listening

@@ -24,7 +24,7 @@ pub(crate) struct Logins {
 
 /// Reads every file that the options name.
 pub(crate) fn logins(options: &ServerOptions) -> Result<Logins, AnyError> {
-    let Users { by_name, passwords } = configured(options.args.user_file.as_deref())?;
+    let Users { by_name, passwords } = configured(options.user_file.as_deref())?;
     Ok(Logins {
         users: by_name.into_values().collect(),
         signed_tokens: signed_tokens(&options.login.auth_token, &passwords)?,

@@ -5,17 +5,16 @@ mod source_tests;
 
 use std::ffi::OsString;
 use std::io::{self, Write};
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process;
 
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
-use clap::{Arg, ArgAction, ArgMatches, CommandFactory, FromArgMatches, Parser};
+use clap::{CommandFactory, FromArgMatches, Parser};
 
 use super::commands::Command;
 use super::log::LogOptions;
-use crate::config::{InvalidAddress, ListenAddress, ServerOptions, sources};
+use crate::config::{ServerOptions, sources};
 
 /// A single-node server for etcd's clients, on a redb file; or a watch proxy in front of an etcd cluster.
 ///
@@ -40,13 +39,11 @@ pub(crate) struct CommandLine {
     pub(crate) command: Option<Command>,
 }
 
-const LISTEN: &str = "listen";
-
 impl CommandLine {
     /// The command line of the process, completed by its environment and by a file; and notes for the log. If
     /// it is wrong, or asks for help, the process ends.
     pub(crate) fn of_process() -> (Self, Vec<String>) {
-        let mut command = Self::whole_command();
+        let mut command = Self::command();
         let words = std::env::args_os().collect();
         let completed = sources::complete(words, std::env::vars_os(), &command);
         let completed = completed.unwrap_or_else(|reason| {
@@ -65,21 +62,14 @@ impl CommandLine {
         }
     }
 
-    pub(crate) fn whole_command() -> clap::Command {
-        Self::command().mut_arg(LISTEN, listen_anywhere)
-    }
-
     fn read(
         words: impl IntoIterator<Item = impl Into<OsString> + Clone>,
     ) -> Result<Self, clap::Error> {
-        let command = Self::whole_command();
-        let mut matches = command.try_get_matches_from(words)?;
-        let listen = addresses(&matches);
+        let mut matches = Self::command().try_get_matches_from(words)?;
         let is_unset = |flag| matches.value_source(flag) == Some(ValueSource::DefaultValue);
         let answer_bytes = is_unset("max_answer_bytes");
         let watches_per_stream = is_unset("max_watches_per_stream");
         let mut line = Self::from_arg_matches_mut(&mut matches)?;
-        line.serve.listen = listen;
         line.serve.unset.answer_bytes = answer_bytes;
         line.serve.unset.watches_per_stream = watches_per_stream;
         line.serve.unset.watches = true;
@@ -87,39 +77,11 @@ impl CommandLine {
     }
 }
 
-/// Makes the flag of [`Args::listen`](crate::Args::listen) take every form of [`ListenAddress`], and several of them. What it
-/// parses is still one socket address, which is not used; the texts are read again by [`addresses`].
-fn listen_anywhere(flag: Arg) -> Arg {
-    let parser = |text: &str| -> Result<SocketAddr, InvalidAddress> {
-        let address: ListenAddress = text.parse()?;
-        Ok(address.socket_address().unwrap_or(([0; 4], 0).into()))
-    };
-    flag.value_name("ADDRESSES")
-        .value_parser(parser)
-        .value_delimiter(',')
-        .action(ArgAction::Append)
-        .help(
-            "The addresses to listen on, separated by commas: HOST:PORT, :PORT for every address of the machine, \
-             or unix:///PATH for a socket that only the server's own user can connect to. https:// and http:// \
-             before HOST:PORT turn TLS on and off; without them it is on if there is a --cert. Port 0 takes a free \
-             port, which the first lines of output name",
-        )
-}
-
-fn addresses(matches: &ArgMatches) -> Vec<ListenAddress> {
-    let texts = matches.get_raw(LISTEN).into_iter().flatten();
-    // The parser has taken them.
-    texts
-        .filter_map(|text| text.to_str()?.parse().ok())
-        .collect()
-}
-
 #[cfg(test)]
 mod tests {
     use kvwatch_etcd::Limits;
 
     use super::*;
-    use crate::config::Args;
 
     fn read(words: &[&str]) -> Result<ServerOptions, String> {
         let line = CommandLine::read([&["kvwatch-server", "--data", "d"], words].concat());
@@ -148,22 +110,17 @@ mod tests {
     }
 
     #[test]
-    fn first_options_keep_their_parser_and_the_new_defaults() {
-        let args = Args::parse_from(["kvwatch-server", "--data=d", "--listen=127.0.0.1:7"]);
-        let several = [
-            "kvwatch-server",
-            "--data=d",
-            "--listen=127.0.0.1:7,127.0.0.1:8",
-        ];
-        Args::try_parse_from(several).unwrap_err();
-        let options = ServerOptions::from(args);
-        assert_eq!(
-            options.addresses(),
-            [([127, 0, 0, 1], 7).into()].map(SocketAddr::into)
-        );
+    fn an_added_address_replaces_the_default() {
+        let mut options = ServerOptions::new("d");
+        options.listen.push("unix:///run/a".parse().unwrap());
+        assert_eq!(options.addresses(), ["unix:///run/a".parse().unwrap()]);
+    }
+
+    #[test]
+    fn embedded_servers_have_the_default_limits() {
         let mut limits = Limits::default();
         limits.json_calls_per_address = limits.streams_per_connection;
-        assert_eq!(options.limits(), limits);
+        assert_eq!(ServerOptions::new("d").limits(), limits);
     }
 
     #[test]
@@ -199,7 +156,7 @@ mod tests {
         ];
         let options = read(&urls).unwrap();
         let told = ["http://Db.example:1", "https://[::1]:2"];
-        assert_eq!(options.args.advertise_client_urls, told);
+        assert_eq!(options.advertise_client_urls, told);
         read(&["--advertise-client-urls", "http://db.example"]).unwrap_err();
         let sockets = read(&[
             "--advertise-client-urls",
@@ -207,7 +164,7 @@ mod tests {
         ])
         .unwrap();
         assert_eq!(
-            sockets.args.advertise_client_urls,
+            sockets.advertise_client_urls,
             ["unix:///run/Kv.sock", "unix://a:1"]
         );
         read(&["--advertise-client-urls", "unix://"]).unwrap_err();

@@ -21,8 +21,7 @@ use super::upkeep::UpkeepOptions;
 
 /// How to serve: every option of `kvwatch-server`, for a program that serves a store in its own process.
 ///
-/// The options of version 0.1 are in [`args`](Self::args). Later versions add theirs here. Options that a
-/// program does not set have the defaults of the command line.
+/// Options that a program does not set have the defaults of the command line.
 ///
 /// ```no_run
 /// use kvwatch_server::ServerOptions;
@@ -30,7 +29,7 @@ use super::upkeep::UpkeepOptions;
 /// # async fn example() -> Result<(), kvwatch_server::AnyError> {
 /// let mut options = ServerOptions::new("/var/lib/app");
 /// options.listen = vec!["localhost:2379".parse()?, "unix:///run/app/kv.sock".parse()?];
-/// options.args.max_txn_ops = 1000;
+/// options.max_txn_ops = 1000;
 /// let listening = |addresses: &[_]| println!("{addresses:?}");
 /// options.serve(listening, async { drop(tokio::signal::ctrl_c().await) }).await?;
 /// # Ok(())
@@ -40,51 +39,6 @@ use super::upkeep::UpkeepOptions;
 #[command(name = "kvwatch-server")]
 #[non_exhaustive]
 pub struct ServerOptions {
-    /// The options of version 0.1.
-    #[command(flatten)]
-    pub args: Args,
-    /// The addresses to listen on. If there are none, the server listens on [`Args::listen`].
-    #[arg(skip)]
-    pub listen: Vec<ListenAddress>,
-    /// The most bytes in all answers that clients have not received yet, up to 2 GiB. Further reads wait. While an
-    /// answer is encoded, it takes its size twice. Without this flag, the program allows one more answer of up to 2 GiB,
-    /// and 64 MiB more for the answers to writes.
-    #[arg(long, value_name = "BYTES", default_value_t = Limits::default().answer_bytes_in_total, value_parser = up_to::<usize>(MOST_ANSWER_BYTES))]
-    pub max_answer_bytes: usize,
-    /// The most conditions and operations in a transaction, with all nested ones.
-    #[arg(long, value_name = "OPERATIONS", default_value_t = Limits::default().txn_operations_in_total)]
-    pub max_txn_ops_total: usize,
-    /// The name of the server among the members that clients are told.
-    #[arg(long, value_name = "NAME", default_value = "kvwatch")]
-    pub name: String,
-    /// The options of HTTP.
-    #[command(flatten)]
-    pub http: HttpOptions,
-    /// The options of users who log in.
-    #[command(flatten)]
-    pub login: LoginOptions,
-    /// The options of what the server does by itself.
-    #[command(flatten)]
-    pub upkeep: UpkeepOptions,
-    /// The options of the page that shows the store.
-    #[command(flatten)]
-    pub ui: UiOptions,
-    #[arg(skip)]
-    pub(crate) unset: UnsetLimits,
-}
-
-/// The limits for which the program's command line has no flag. They yield to honest load, unlike one that was chosen.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct UnsetLimits {
-    pub(crate) answer_bytes: bool,
-    pub(crate) watches_per_stream: bool,
-    pub(crate) watches: bool,
-}
-
-/// The options of version 0.1. [`ServerOptions`] has all options.
-#[derive(Clone, Debug, Parser)]
-#[command(name = "kvwatch-server")]
-pub struct Args {
     /// The folder of the store, created if it is missing.
     #[arg(
         long,
@@ -96,14 +50,18 @@ pub struct Args {
     /// The options of a watch proxy.
     #[command(flatten)]
     pub proxy: ProxyArgs,
-    /// The address to listen on. Port 0 takes a free port, which the first line of output names.
+    /// The addresses to listen on, separated by commas: HOST:PORT, :PORT for every address of the machine,
+    /// or unix:///PATH for a socket that only the server's own user can connect to. https:// and http://
+    /// before HOST:PORT turn TLS on and off; without them it is on if there is a --cert. Port 0 takes a free
+    /// port, which the first lines of output name. Default, if there is none: 127.0.0.1:2379.
+    // With a default in the list, a program that pushes a private socket would also open a port.
     #[arg(
         long,
         visible_alias = "listen-client-urls",
-        value_name = "ADDRESS",
-        default_value = "127.0.0.1:2379"
+        value_name = "ADDRESSES",
+        value_delimiter = ','
     )]
-    pub listen: SocketAddr,
+    pub listen: Vec<ListenAddress>,
     /// The URLs for clients that ask for the members. Set them behind a load balancer, a forwarded port, or
     /// with --upstream. Default: the addresses of --listen; with --upstream, etcd's own URLs.
     #[arg(long, value_name = "URLS", value_delimiter = ',', value_parser = Url(advertised_url))]
@@ -171,6 +129,39 @@ pub struct Args {
     /// sooner, but many watches get fewer events a second.
     #[arg(long, value_name = "THREADS", value_parser = up_to::<NonZeroUsize>(MOST_THREADS))]
     pub threads: Option<NonZeroUsize>,
+    /// The most bytes in all answers that clients have not received yet, up to 2 GiB. Further reads wait. While an
+    /// answer is encoded, it takes its size twice. Without this flag, the program allows one more answer of up to 2 GiB,
+    /// and 64 MiB more for the answers to writes.
+    #[arg(long, value_name = "BYTES", default_value_t = Limits::default().answer_bytes_in_total, value_parser = up_to::<usize>(MOST_ANSWER_BYTES))]
+    pub max_answer_bytes: usize,
+    /// The most conditions and operations in a transaction, with all nested ones.
+    #[arg(long, value_name = "OPERATIONS", default_value_t = Limits::default().txn_operations_in_total)]
+    pub max_txn_ops_total: usize,
+    /// The name of the server among the members that clients are told.
+    #[arg(long, value_name = "NAME", default_value = "kvwatch")]
+    pub name: String,
+    /// The options of HTTP.
+    #[command(flatten)]
+    pub http: HttpOptions,
+    /// The options of users who log in.
+    #[command(flatten)]
+    pub login: LoginOptions,
+    /// The options of what the server does by itself.
+    #[command(flatten)]
+    pub upkeep: UpkeepOptions,
+    /// The options of the page that shows the store.
+    #[command(flatten)]
+    pub ui: UiOptions,
+    #[arg(skip)]
+    pub(crate) unset: UnsetLimits,
+}
+
+/// The limits for which the program's command line has no flag. They yield to honest load, unlike one that was chosen.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct UnsetLimits {
+    pub(crate) answer_bytes: bool,
+    pub(crate) watches_per_stream: bool,
+    pub(crate) watches: bool,
 }
 
 /// The options of a watch proxy in front of an etcd cluster.
@@ -221,14 +212,14 @@ impl ServerOptions {
     pub fn new(data: impl Into<PathBuf>) -> Self {
         // Parsed, because the flags define the defaults.
         let mut options = Self::parse_from(["kvwatch-server", "--data=DIR"]);
-        options.args.data = Some(data.into());
+        options.data = Some(data.into());
         options
     }
 
     /// Where to listen.
     pub(crate) fn addresses(&self) -> Vec<ListenAddress> {
         if self.listen.is_empty() {
-            vec![self.args.listen.into()]
+            vec![SocketAddr::from(([127, 0, 0, 1], 2379)).into()]
         } else {
             self.listen.clone()
         }
@@ -236,22 +227,21 @@ impl ServerOptions {
 
     /// The time between progress notices. Zero stands for the default, as in etcd.
     pub(crate) fn progress_interval(&self) -> Duration {
-        match self.args.progress_interval {
-            Duration::ZERO => Self::new("").args.progress_interval,
+        match self.progress_interval {
+            Duration::ZERO => Self::new("").progress_interval,
             interval => interval,
         }
     }
 
     /// The limits for clients.
     pub(crate) fn limits(&self) -> Limits {
-        let args = &self.args;
         let mut limits = Limits::default();
-        limits.message_bytes = args.max_request_bytes;
-        limits.txn_operations = args.max_txn_ops;
+        limits.message_bytes = self.max_request_bytes;
+        limits.txn_operations = self.max_txn_ops;
         limits.txn_operations_in_total = self.max_txn_ops_total;
-        limits.watches_per_stream = args.max_watches_per_stream;
-        limits.streams_per_connection = args.max_concurrent_streams as usize;
-        limits.json_calls_per_address = args.max_concurrent_streams as usize;
+        limits.watches_per_stream = self.max_watches_per_stream;
+        limits.streams_per_connection = self.max_concurrent_streams as usize;
+        limits.json_calls_per_address = self.max_concurrent_streams as usize;
         limits.answer_bytes_in_total = self.max_answer_bytes;
         if self.unset.answer_bytes {
             limits.answer_bytes_alone = MOST_ANSWER_BYTES;
@@ -269,15 +259,6 @@ impl ServerOptions {
             limits.store_bytes = self.upkeep.quota_backend_bytes;
         }
         limits
-    }
-}
-
-impl From<Args> for ServerOptions {
-    fn from(args: Args) -> Self {
-        Self {
-            args,
-            ..Self::new("")
-        }
     }
 }
 

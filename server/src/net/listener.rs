@@ -16,7 +16,7 @@ use super::http::{Gate, Rules};
 use super::session::{Served, serve_connection};
 use super::sockets::Socket;
 use super::tls::Tls;
-use crate::config::{Args, ListenAddress};
+use crate::config::{ListenAddress, ServerOptions};
 use crate::error::AnyError;
 
 /// How long clients may take to read the rest of their streams when the server stops.
@@ -45,7 +45,7 @@ pub(crate) struct Listener {
 impl Listener {
     /// From now on clients can connect. They wait until they are [served](Self::serve).
     pub(crate) fn listen(
-        args: &Args,
+        options: &ServerOptions,
         sockets: Vec<(Socket, Serves)>,
         guards: &Guards,
     ) -> Result<Self, AnyError> {
@@ -54,7 +54,7 @@ impl Listener {
             addresses: Vec::new(),
             rules: Arc::clone(&guards.rules),
             tls: guards.tls.clone(),
-            max_concurrent_streams: args.max_concurrent_streams,
+            max_concurrent_streams: options.max_concurrent_streams,
             traffic: Arc::default(),
         };
         for (socket, serves) in sockets {
@@ -65,14 +65,14 @@ impl Listener {
                     .clone()
                     .filter(|_| address.has_tls != Some(false)),
                 serves,
-                timeout: args.handshake_timeout,
+                timeout: options.handshake_timeout,
                 traffic: match serves {
                     // Scrapes are not the traffic of clients.
                     Serves::Metrics => Arc::default(),
                     _ => Arc::clone(&listener.traffic),
                 },
             };
-            if args.client_ca.is_some() && handshake.tls.is_none() && serves != Serves::Metrics {
+            if options.client_ca.is_some() && handshake.tls.is_none() && serves != Serves::Metrics {
                 tracing::warn!(
                     "{address} has no TLS: it serves clients without a certificate, despite --client-ca"
                 );

@@ -64,12 +64,12 @@ struct Sources {
 impl Tls {
     /// `None` if there is no certificate.
     pub(crate) fn configured(options: &ServerOptions) -> Result<Option<Self>, AnyError> {
-        let (args, client_crl) = (&options.args, &options.login.client_crl_file);
+        let client_crl = &options.login.client_crl_file;
         // The parser checks the same, but programs set the fields themselves.
-        if client_crl.is_some() && args.client_ca.is_none() {
+        if client_crl.is_some() && options.client_ca.is_none() {
             return Err("--client-crl-file needs --client-ca".into());
         }
-        let (cert, key) = match (&args.cert, &args.key, &args.client_ca) {
+        let (cert, key) = match (&options.cert, &options.key, &options.client_ca) {
             (Some(cert), Some(key), _) => (PemFile::read(cert), PemFile::read(key)),
             (None, None, None) => return Ok(None),
             _ => return Err("TLS needs both --cert and --key".into()),
@@ -81,7 +81,7 @@ impl Tls {
         )]
         let mut provider = ring::default_provider();
         keep_named(&mut provider.cipher_suites, &options.http.cipher_suites)?;
-        let client_ca = args.client_ca.as_deref().map(PemFile::read);
+        let client_ca = options.client_ca.as_deref().map(PemFile::read);
         let sources = Sources {
             identity: pem::identity(&cert, &key, &provider)?,
             trusted: client_ca.as_ref().map(PemFile::authorities).transpose()?,
@@ -98,7 +98,7 @@ impl Tls {
             log_pause: LogPause::default(),
         });
         // A proxy has no users: etcd would take the name for a token.
-        let names_clients = args.data.is_some();
+        let names_clients = options.data.is_some();
         Ok(Some(Self {
             loaded,
             names_clients,

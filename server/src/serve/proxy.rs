@@ -176,7 +176,6 @@ impl Health for Connected {
 
 /// The proxy that the command line and the environment ask for.
 pub(crate) fn options(server: &ServerOptions) -> Result<EtcdProxy, AnyError> {
-    let args = &server.args;
     let ProxyArgs {
         upstream,
         upstream_ca,
@@ -184,16 +183,16 @@ pub(crate) fn options(server: &ServerOptions) -> Result<EtcdProxy, AnyError> {
         upstream_key,
         backfill,
         exact_start,
-    } = &args.proxy;
+    } = &server.proxy;
     // Ignored, they would leave the proxy open to everybody.
     let users = env::var_os(users::VARIABLE).map(|_| users::VARIABLE);
-    if let Some(users) = users.or(args.user_file.as_ref().map(|_| "--user-file")) {
+    if let Some(users) = users.or(server.user_file.as_ref().map(|_| "--user-file")) {
         return Err(format!("{users} cannot be used with --upstream: etcd knows the users").into());
     }
     let mut options = EtcdProxy::to(upstream)
-        .advertise(&args.advertise_client_urls)
+        .advertise(&server.advertise_client_urls)
         .backfill(*backfill)
-        .history_events(args.history)
+        .history_events(server.history)
         .exact_start(*exact_start)
         .limits(server.limits())
         .progress_interval(server.progress_interval());

@@ -20,22 +20,23 @@ pub(crate) fn of(
     listener: &Listener,
     store: &Arc<Store>,
 ) -> Etcd<Store> {
-    let args = &options.args;
     let mut identity = Identity::default();
     VERSION.clone_into(&mut identity.version);
     identity.cluster_id = store.cluster_id();
     identity.name.clone_from(&options.name);
-    identity.client_urls.clone_from(&args.advertise_client_urls);
+    identity
+        .client_urls
+        .clone_from(&options.advertise_client_urls);
     if identity.client_urls.is_empty() {
         let addresses =
             listener.addresses(|serves| matches!(serves, Serves::Everything | Serves::Grpc));
-        identity.client_urls = urls(&addresses, args.cert.is_some());
+        identity.client_urls = urls(&addresses, options.cert.is_some());
     }
     for address in listener.addresses(|serves| serves != Serves::Metrics) {
         let Some(socket) = address.socket_address() else {
             continue;
         };
-        let asks_for_certificates = address.has_tls != Some(false) && args.client_ca.is_some();
+        let asks_for_certificates = address.has_tls != Some(false) && options.client_ca.is_some();
         if !socket.ip().is_loopback() && logins.users.is_empty() && !asks_for_certificates {
             tracing::warn!(%address, "every client that can reach this address can read and write");
         }

@@ -304,7 +304,7 @@ async fn unfinished_headers_time_out_on_every_address() {
     options.http.listen_metrics_urls = vec![addresses[1].parse().unwrap()];
     options.ui.ui = Some(addresses[2].parse().unwrap());
     // Only the deadline for headers can close a connection.
-    options.args.handshake_timeout = Duration::from_secs(1 << 30);
+    options.handshake_timeout = Duration::from_secs(1 << 30);
     let (listening, listens) = oneshot::channel();
     let server = tokio::spawn(options.serve(|_| listening.send(()).unwrap(), pending()));
     listens.await.unwrap();

@@ -2,6 +2,8 @@
 
 use std::ffi::OsString;
 
+use clap::CommandFactory as _;
+
 use super::CommandLine;
 use crate::config::sources;
 
@@ -10,7 +12,7 @@ fn complete(
     words: &[&str],
     variables: &[(&str, &str)],
 ) -> Result<(CommandLine, Vec<String>), String> {
-    let command = CommandLine::whole_command();
+    let command = CommandLine::command();
     let words = ["kvwatch-server"].iter().chain(words);
     let variables = variables
         .iter()
@@ -26,7 +28,7 @@ fn complete(
 }
 
 fn data(line: &CommandLine) -> &str {
-    line.serve.args.data.as_ref().unwrap().to_str().unwrap()
+    line.serve.data.as_ref().unwrap().to_str().unwrap()
 }
 
 /// The flags of the static pod that kubeadm writes: those of all its releases.
@@ -57,10 +59,10 @@ const KUBEADM: &[&str] = &[
 fn reads_the_command_line_of_kubeadm() {
     let (line, notes) = complete(KUBEADM, &[]).unwrap();
     assert_eq!(data(&line), "/var/lib/etcd");
-    let args = &line.serve.args;
-    assert_eq!(args.progress_interval.as_secs(), 5);
-    assert_eq!(args.advertise_client_urls, ["https://10.0.0.2:2379"]);
-    assert!(args.client_ca.is_some() && args.cert.is_some() && args.key.is_some());
+    let options = &line.serve;
+    assert_eq!(options.progress_interval.as_secs(), 5);
+    assert_eq!(options.advertise_client_urls, ["https://10.0.0.2:2379"]);
+    assert!(options.client_ca.is_some() && options.cert.is_some() && options.key.is_some());
     assert_eq!(
         (&*line.serve.name, line.serve.addresses().len()),
         ("node", 2)
@@ -85,17 +87,17 @@ fn command_line_counts_before_our_variables_and_etcds() {
     ];
     let (line, notes) = complete(&[], &variables).unwrap();
     assert_eq!(data(&line), "ours");
-    let args = &line.serve.args;
-    assert!(args.skip_verify && !args.accept_loss);
-    assert_eq!((args.max_txn_ops, &*line.serve.name), (5, "kvwatch"));
+    let options = &line.serve;
+    assert!(options.skip_verify && !options.accept_loss);
+    assert_eq!((options.max_txn_ops, &*line.serve.name), (5, "kvwatch"));
     assert_eq!(notes, ["ETCD_UNKNOWN are no options of the server"]);
     let (line, _) = complete(&["-data-dir", "line", "--skip-verify=false"], &variables).unwrap();
-    assert_eq!((data(&line), line.serve.args.skip_verify), ("line", false));
+    assert_eq!((data(&line), line.serve.skip_verify), ("line", false));
 }
 
 #[test]
 fn every_flag_has_a_variable() {
-    let command = CommandLine::whole_command();
+    let command = CommandLine::command();
     let flags = command.get_arguments().filter_map(clap::Arg::get_long);
     for flag in flags.filter(|flag| !flag.starts_with("config")) {
         let variable = format!("KVWATCH_{}", flag.replace('-', "_").to_uppercase());
@@ -118,10 +120,13 @@ fn file_replaces_etcds_flags_and_variables() {
     let variables = [("ETCD_CONFIG_FILE", path), ("ETCD_DATA_DIR", "variable")];
     let line = ["--max-txn-ops=5", "--max-watches-per-stream=9"];
     let (line, notes) = complete(&line, &variables).unwrap();
-    let args = &line.serve.args;
+    let options = &line.serve;
     assert_eq!((data(&line), &*line.serve.name), ("/file", "7"));
-    assert_eq!((args.max_txn_ops, args.max_watches_per_stream), (64, 9));
-    assert!(args.client_ca.is_some());
+    assert_eq!(
+        (options.max_txn_ops, options.max_watches_per_stream),
+        (64, 9)
+    );
+    assert!(options.client_ca.is_some());
     assert!(
         notes[0].starts_with("--max-txn-ops, ETCD_DATA_DIR have no effect"),
         "{notes:?}"
@@ -246,7 +251,7 @@ fn flag_without_value_swallows_no_other_flag() {
 
 #[test]
 fn leaves_commands_and_questions_alone() {
-    let command = CommandLine::whole_command();
+    let command = CommandLine::command();
     let words = ["kvwatch-server", "scrub", "--data", "d"].map(OsString::from);
     let variables = [("KVWATCH_DATA".into(), "other".into())];
     let completed = sources::complete(words.to_vec(), variables, &command);

@@ -18,10 +18,10 @@ const FOLDER: &str = "auto-tls";
 /// Names the files of the certificate in the options, if they ask for one and have none. Makes it at the first
 /// start, for all names that the server then has.
 pub(crate) fn complete(options: &mut ServerOptions) -> Result<(), AnyError> {
-    if !options.http.auto_tls || options.args.cert.is_some() {
+    if !options.http.auto_tls || options.cert.is_some() {
         return Ok(());
     }
-    let data = options.args.data.as_deref();
+    let data = options.data.as_deref();
     let data = data
         .ok_or("--auto-tls keeps its certificate in the folder of a store: name it with --data")?;
     let folder = data.join(FOLDER);
@@ -30,8 +30,8 @@ pub(crate) fn complete(options: &mut ServerOptions) -> Result<(), AnyError> {
         let made = make(names(options), data, &cert, &key);
         made.map_err(|error| format!("--auto-tls cannot write {}: {error}", folder.display()))?;
     }
-    options.args.cert = Some(cert);
-    options.args.key = Some(key);
+    options.cert = Some(cert);
+    options.key = Some(key);
     Ok(())
 }
 
@@ -43,7 +43,7 @@ fn names(options: &ServerOptions) -> BTreeSet<String> {
             .iter()
             .filter_map(|address| Some(address.socket_address()?.ip().to_string())),
     );
-    let hosts = url_hosts(&options.args.advertise_client_urls);
+    let hosts = url_hosts(&options.advertise_client_urls);
     names.extend(hosts.map(|host| host.trim_matches(['[', ']']).to_owned()));
     names
 }
@@ -81,9 +81,9 @@ mod tests {
         let options = || {
             let mut options = ServerOptions::new(folder.path());
             options.http.auto_tls = true;
-            options.args.advertise_client_urls = vec!["https://[::2]:1".to_owned()];
+            options.advertise_client_urls = vec!["https://[::2]:1".to_owned()];
             complete(&mut options).unwrap();
-            let [cert, key] = [options.args.cert, options.args.key].map(Option::unwrap);
+            let [cert, key] = [options.cert, options.key].map(Option::unwrap);
             [cert, key].map(|file| fs::read_to_string(file).unwrap())
         };
         let first = options();

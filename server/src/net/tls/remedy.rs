@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::config::Args;
+use crate::config::ServerOptions;
 use crate::error::AnyError;
 
 /// The beginning of every certificate in PEM, and of every private key.
@@ -11,11 +11,11 @@ const CERTIFICATE: &str = "BEGIN CERTIFICATE";
 const KEY: &str = "PRIVATE KEY";
 
 /// The same error with what the file of a certificate or a key has instead.
-pub(crate) fn of_certificates(args: &Args, error: AnyError) -> AnyError {
+pub(crate) fn of_certificates(options: &ServerOptions, error: AnyError) -> AnyError {
     let files = [
-        (&args.cert, CERTIFICATE),
-        (&args.key, KEY),
-        (&args.client_ca, CERTIFICATE),
+        (&options.cert, CERTIFICATE),
+        (&options.key, KEY),
+        (&options.client_ca, CERTIFICATE),
     ];
     let mistaken = |(file, needed): (&Option<PathBuf>, &str)| instead(file.as_deref()?, needed);
     match files.into_iter().find_map(mistaken) {
@@ -44,8 +44,6 @@ fn instead(file: &Path, needed: &str) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser as _;
-
     use super::*;
 
     #[test]
@@ -54,11 +52,12 @@ mod tests {
         let [cert, key] = ["cert", "key"].map(|name| folder.path().join(name));
         fs::write(&cert, "-----BEGIN CERTIFICATE-----").unwrap();
         fs::write(&key, "-----BEGIN EC PRIVATE KEY-----").unwrap();
-        let mut args = Args::parse_from(["kvwatch-server", "--data=DIR"]);
-        let advised = |args: &Args| of_certificates(args, "refused".into()).to_string();
-        (args.cert, args.key) = (Some(cert.clone()), Some(key.clone()));
-        assert_eq!(advised(&args), "refused");
-        (args.cert, args.key) = (Some(key), Some(cert));
-        assert!(advised(&args).ends_with("Are --cert and --key swapped?"));
+        let mut options = ServerOptions::new("DIR");
+        let advised =
+            |options: &ServerOptions| of_certificates(options, "refused".into()).to_string();
+        (options.cert, options.key) = (Some(cert.clone()), Some(key.clone()));
+        assert_eq!(advised(&options), "refused");
+        (options.cert, options.key) = (Some(key), Some(cert));
+        assert!(advised(&options).ends_with("Are --cert and --key swapped?"));
     }
 }
