@@ -15,7 +15,6 @@
 //!     database    the tables and errors of SQLite and PostgreSQL
 //!     args        the command line, its help, and the tips for its mistakes
 //!     os          signals, processes, systemd and the allocator
-//!     text_file   files as people save them
 //!     terminal    text for people
 //! ```
 
@@ -34,7 +33,6 @@ mod serve;
 mod source;
 mod tail;
 mod terminal;
-mod text_file;
 
 use std::io::{self, Write as _};
 use std::process::ExitCode;

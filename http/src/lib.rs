@@ -22,6 +22,9 @@ pub mod page;
 mod protocol;
 #[cfg(feature = "server")]
 mod server;
+#[cfg(any(feature = "client", feature = "page"))]
+#[doc(hidden)]
+pub mod text_file;
 #[cfg(feature = "client")]
 #[doc(hidden)]
 pub mod trust;

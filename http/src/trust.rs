@@ -17,6 +17,8 @@ use tokio_rustls::rustls::{
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 
+use crate::text_file;
+
 #[derive(Debug)]
 pub struct Verifier {
     chains: Arc<WebPkiServerVerifier>,
@@ -62,16 +64,16 @@ fn provider() -> Arc<CryptoProvider> {
 }
 
 fn parse(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
-    let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(pem);
-    let certificates: Result<_, _> = CertificateDer::pem_slice_iter(pem).collect();
+    let pem = text_file::decode_lossy(pem);
+    let certificates: Result<_, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     certificates.map_err(|error| error.to_string())
 }
 
 fn system_certificates() -> Vec<CertificateDer<'static>> {
     let mut found = rustls_native_certs::load_native_certs().certs;
-    // That search overlooks a certificate after a byte order mark.
+    // That search overlooks UTF-16, and each certificate after a byte order mark.
     let named = env::var_os("SSL_CERT_FILE").and_then(|path| fs::read(path).ok());
-    found.extend(named.and_then(|pem| parse(&pem).ok()?.into_iter().next()));
+    found.extend(named.and_then(|pem| parse(&pem).ok()).unwrap_or_default());
     found
 }
 

@@ -52,7 +52,11 @@ class CertificateTest(CommandTest):
         eventually(lambda: is_listening(self.port))
         url = f"https://127.0.0.1:{self.port}"
         self.assertIn("name it in SSL_CERT_FILE", self.kvwatch("tail", url, status=1))
-        for file in [self.pem, self.marked]:
+        joined = self.directory / "joined"
+        other = "openssl req -x509 -subj /CN=other -key"
+        first = subprocess.run([*other.split(), self.key], check=True, capture_output=True).stdout
+        joined.write_bytes(b"# M\xfcller, in Latin-1\n" + first + self.marked.read_bytes())
+        for file in [self.pem, self.marked, joined]:
             self.tail(url, env={"SSL_CERT_FILE": file})
         other_name = self.start(KVWATCH, "tail", f"https://localhost:{self.port}", env={"SSL_CERT_FILE": self.pem})
         self.assertEqual(other_name.wait(), 1)

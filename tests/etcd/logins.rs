@@ -52,6 +52,25 @@ fn users_come_from_files_as_people_save_them() {
     );
 }
 
+/// `cat` leaves a byte order mark before the comment, which must not become a user.
+#[test]
+fn reads_joined_user_files_in_both_encodings() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("users");
+    let text = "\u{feff}root:sécret\r\n\u{feff}#old:secret\r\n\u{feff}anna:hers\r\n";
+    let utf16 = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for content in [text.as_bytes().to_vec(), utf16] {
+        fs::write(&file, content).unwrap();
+        let server = ServerProcess::start(PROGRAM, &["--user-file", file.to_str().unwrap()]);
+        let etcdctl = |user| Etcdctl::new(server.address()).with(&["--user", user]);
+        for user in ["root:sécret", "anna:hers"] {
+            assert_eq!(etcdctl(user).run(&["put", "a", "1"]), "OK\n", "{user}");
+        }
+        let refused = etcdctl("\u{feff}#old:secret").fail(&["get", "a"]);
+        assert!(refused.contains("invalid user ID or password"), "{refused}");
+    }
+}
+
 /// A server that started without its users would be open to everybody.
 #[test]
 fn users_that_cannot_be_read_keep_the_server_from_starting() {
@@ -89,6 +108,12 @@ fn users_that_cannot_be_read_keep_the_server_from_starting() {
         let refused = fails(None, &from_file);
         assert!(refused.contains("users"), "{refused}");
         assert!(!refused.contains("secret"), "{refused}");
+    }
+    // Latin-1, and UTF-16 that lacks its last byte. With a replacement character, other passwords would fit too.
+    for content in [&b"root:s\xe9cret\n"[..], b"\xff\xfea\0:\0b\0c"] {
+        fs::write(&file, content).unwrap();
+        let refused = fails(None, &from_file);
+        assert!(refused.contains("save it as UTF-8"), "{refused}");
     }
 }
 

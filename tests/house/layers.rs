@@ -114,7 +114,14 @@ pub(crate) const PACKAGES: &[(&str, Layers)] = &[
             "error header identity keys leases limits random record refusal refusal_log system transaction wire",
         ],
     ),
-    ("http", &["server client", "admission page protocol trust"]),
+    (
+        "http",
+        &[
+            "server client",
+            "admission page protocol trust",
+            "text_file",
+        ],
+    ),
     (
         "cli",
         &[
@@ -124,7 +131,7 @@ pub(crate) const PACKAGES: &[(&str, Layers)] = &[
             "rules",
             "database",
             "args os",
-            "terminal text_file",
+            "terminal",
             "error",
         ],
     ),

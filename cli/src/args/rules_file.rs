@@ -1,9 +1,10 @@
 //! The file of `--rules`. Each line is a flag, and has that flag's parser.
 
+use kvwatch_http::text_file;
+
 use super::keys::Keys;
 use super::{columns, rules};
 use crate::error::Error;
-use crate::text_file;
 
 const MAX_BYTES: usize = 1 << 20;
 

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use axum::http::{HeaderMap, header};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use kvwatch_http::text_file;
 use subtle::ConstantTimeEq as _;
 
 use crate::error::Error;
-use crate::text_file;
 
 const MAX_BYTES: usize = 4096;
 

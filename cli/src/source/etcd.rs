@@ -8,6 +8,7 @@ use std::{env, fs, io};
 use kvwatch::Selector;
 use kvwatch::source::Source;
 use kvwatch_etcd::source::{ConnectError, Cursor, EtcdSource};
+use kvwatch_http::text_file;
 use kvwatch_http::trust::Verifier;
 use tonic::transport::{ClientTlsConfig, Identity};
 
@@ -16,7 +17,6 @@ use super::start::{Position, Start};
 use super::store::Follower;
 use crate::args::Keys;
 use crate::error::Error;
-use crate::text_file;
 
 const PORT: u16 = 2379;
 
@@ -138,8 +138,7 @@ fn read_tls() -> io::Result<(ClientTlsConfig, Verifier)> {
         let unreadable =
             |error| io::Error::other(format!("{variable}: {}: {error}", path.display()));
         let bytes = fs::read(&path).map_err(unreadable)?;
-        // The comments between the sections may have any encoding.
-        io::Result::Ok(text_file::decode(bytes.clone()).map_or(bytes, String::into_bytes))
+        io::Result::Ok(text_file::decode_lossy(&bytes).into_bytes())
     };
     let authorities = setting("ETCDCTL_CACERT")
         .map(|_| read("ETCDCTL_CACERT"))

@@ -80,8 +80,16 @@ fn unreadable(file: &Path) -> impl Fn(&dyn fmt::Display) -> InvalidTls + '_ {
     }
 }
 
+/// Decodes leniently, because the comments between the sections may have any encoding.
+fn read_pem(file: &Path) -> io::Result<String> {
+    let bytes = fs::read(file)?;
+    // `cat` leaves the byte order mark of each file that it joins, which would hide the section after it.
+    Ok(encoding_rs::UTF_8.decode(&bytes).0.replace('\u{feff}', ""))
+}
+
 fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, InvalidTls> {
-    let read = CertificateDer::pem_file_iter(file).and_then(Iterator::collect);
+    let pem = read_pem(file).map_err(|error| unreadable(file)(&error))?;
+    let read: Result<_, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     let certificates: Vec<_> = read.map_err(|error| unreadable(file)(&error))?;
     if certificates.is_empty() {
         return Err(unreadable(file)(&"it has no certificate"));
@@ -129,12 +137,12 @@ impl UpstreamTls {
     /// For a connection of the source.
     pub(super) fn for_source(&self) -> io::Result<ClientTlsConfig> {
         let config = match &self.ca {
-            Some(ca) => ClientTlsConfig::new().ca_certificate(Certificate::from_pem(fs::read(ca)?)),
+            Some(ca) => ClientTlsConfig::new().ca_certificate(Certificate::from_pem(read_pem(ca)?)),
             None => ClientTlsConfig::new().with_native_roots(),
         };
         Ok(match &self.identity {
             Some((chain, key)) => {
-                config.identity(Identity::from_pem(fs::read(chain)?, fs::read(key)?))
+                config.identity(Identity::from_pem(read_pem(chain)?, read_pem(key)?))
             }
             None => config,
         })
@@ -184,7 +192,8 @@ impl UpstreamTls {
                     let file = file.clone();
                     return Err(InvalidTls::CommonName { file });
                 }
-                let key = PrivateKeyDer::from_pem_file(key_file);
+                let pem = read_pem(key_file).map_err(|error| unreadable(key_file)(&error))?;
+                let key = PrivateKeyDer::from_pem_slice(pem.as_bytes());
                 let key = key.map_err(|error| unreadable(key_file)(&error))?;
                 let config = config.with_client_auth_cert(chain, key);
                 config.map_err(|error| unreadable(file)(&error))?

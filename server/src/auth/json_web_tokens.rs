@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation, crypto};
 use kvwatch_etcd::{SignedTokens, TokenClaims};
+use kvwatch_http::text_file;
 use serde::{Deserialize, Serialize};
 use tokio_rustls::rustls::crypto::ring::sign;
 use tokio_rustls::rustls::pki_types::PrivateKeyDer;
@@ -220,6 +221,9 @@ fn keys(
         let private = EncodingKey::from_secret(&secret);
         return Ok((Some(private), DecodingKey::from_secret(&secret)));
     }
+    // Unlike a secret, which may have any bytes, a key is text.
+    let decode = |(file, pem): (_, Vec<u8>)| (file, text_file::decode_lossy(&pem).into_bytes());
+    let (private, public) = (private.map(decode), public.map(decode));
     let is_rsa = !matches!(
         algorithm,
         Algorithm::ES256 | Algorithm::ES384 | Algorithm::EdDSA

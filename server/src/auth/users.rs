@@ -39,8 +39,7 @@ fn configured(file: Option<&Path>) -> Result<Users, AnyError> {
     let mut users = Users::default();
     if let Some(file) = file {
         let text = text_file::read(file, "the users")?;
-        let text = text.replace("\r\n", "\n");
-        for (line, number) in text.split(['\n', '\r']).zip(1..) {
+        for (line, number) in text.lines().zip(1..) {
             if !line.trim().is_empty() && !line.trim_start().starts_with('#') {
                 users.add(line, &format!("{}:{number}", file.display()))?;
             }

@@ -68,3 +68,32 @@ async fn the_certificate_of_a_proxy_is_nobodys_permission() {
         .collect();
     assert_same(&found, &expected);
 }
+
+#[test]
+fn reads_upstream_pem_files_as_people_save_them() {
+    let certificates = Certificates::new();
+    let etcd = EtcdProcess::start_tls(&certificates);
+    let directory = tempfile::tempdir().unwrap();
+    let read = |name| std::fs::read_to_string(certificates.path(name)).unwrap();
+    let utf16 = |name| {
+        let text = format!("\u{feff}{}", read(name));
+        Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes))
+    };
+    let joined = format!("{}\u{feff}{}", read("client.pem"), read("ca.pem"));
+    let arguments = [
+        ("ca", joined.into_bytes()),
+        ("cert", utf16("proxy.pem")),
+        ("key", utf16("proxy.key")),
+    ]
+    .map(|(name, content)| {
+        let file = directory.path().join(name);
+        std::fs::write(&file, content).unwrap();
+        format!("--upstream-{name}={}", file.display())
+    });
+    let arguments = arguments.each_ref().map(String::as_str);
+    let proxy = ServerProcess::start_proxy(PROGRAM, &[etcd.url()], &arguments);
+    assert_eq!(
+        Etcdctl::new(proxy.address()).run(&["put", "a", "1"]),
+        "OK\n"
+    );
+}

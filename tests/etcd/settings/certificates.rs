@@ -134,6 +134,33 @@ fn words(arguments: &[String]) -> Vec<&str> {
 }
 
 #[test]
+fn reads_pem_files_as_people_save_them() {
+    let pki = Pki::new();
+    pki.issue("revoked", "root", LEAF);
+    pki.revoke("root", &["revoked"], 2);
+    pki.openssl("crl -in root.crl -outform DER -out der.crl");
+    pki.write("comment", b"# M\xfcller's CA, in Latin-1\r\n");
+    pki.write("mark", "\u{feff}".as_bytes());
+    pki.join("trusted", &["comment", "server.pem", "mark", "root.pem"]);
+    for name in ["server.pem", "server.key", "root.crl"] {
+        let text = format!("\u{feff}{}", String::from_utf8(pki.read(name)).unwrap());
+        let utf16 = Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+        pki.write(name, &utf16);
+    }
+    let signing = format!(
+        "--auth-token=jwt,sign-method=ES256,priv-key={}",
+        pki.path("server.key")
+    );
+    for list in ["root.crl", "der.crl"] {
+        let mut arguments = pki.arguments("trusted", Some(list));
+        arguments.push(signing.clone());
+        let (server, _log) = Log::of_server(&words(&arguments));
+        assert!(pki.is_served(server.address(), "client"), "{list}");
+        assert!(!pki.is_served(server.address(), "revoked"), "{list}");
+    }
+}
+
+#[test]
 fn refuses_clients_of_a_revoked_intermediate() {
     let pki = Pki::new();
     pki.issue("middle", "root", CA);

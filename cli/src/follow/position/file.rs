@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use kvwatch::{Bookmark, LockFile, Selector, SelectorPart};
+use kvwatch_http::text_file;
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 
@@ -14,7 +15,6 @@ use super::midway::Midway;
 use crate::error::Error;
 use crate::os::sharing;
 use crate::source::Position;
-use crate::text_file;
 
 /// A longer file is no position.
 const MAX_BYTES: u64 = 4 << 20;
@@ -123,7 +123,7 @@ impl PositionFile {
         let found = sharing::retry(&target, || read(&target));
         let (held, bytes) = found.map_err(|error| failed(&error.to_string()))?;
         let foreign = || failed(FOREIGN);
-        let text = text_file::decode(bytes).ok_or_else(foreign)?;
+        let text = text_file::decode(&bytes).ok_or_else(foreign)?;
         let bytes = text.as_bytes();
         if let Ok(Versioned { version }) = serde_json::from_slice(bytes)
             && version > MIDWAY

@@ -22,7 +22,7 @@ pub(super) enum Readers {
 
 /// Fails if the text is not a list of keys. An empty list is a document.
 pub(super) fn parse(text: &str, readers: Readers) -> Result<Document, String> {
-    let json = serde_json::from_str::<Value>(text.trim_start_matches('\u{feff}'));
+    let json = serde_json::from_str::<Value>(text);
     let json = json.map_err(|error| format!("{NO_JWKS}: {error}"))?;
     if let Some(keys) = json["keys"].as_array() {
         if keys.is_empty() {

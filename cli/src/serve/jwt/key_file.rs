@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvwatch_http::text_file;
 use parking_lot::Mutex;
 
 use super::jwks::{self, Readers};
@@ -12,7 +13,6 @@ use super::pem;
 use super::secrets::{self, REMEDY};
 use crate::error::Error;
 use crate::terminal::say;
-use crate::text_file;
 
 const MAX_BYTES: usize = 64 * 1024;
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kvwatch_http::text_file;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
@@ -157,10 +158,8 @@ impl KeyUrl {
 }
 
 async fn download(location: &Location) -> Result<Document, String> {
-    jwks::parse(
-        &String::from_utf8_lossy(&location.get().await?),
-        Readers::Everybody,
-    )
+    let text = text_file::decode_lossy(&location.get().await?);
+    jwks::parse(&text, Readers::Everybody)
 }
 
 /// Downloads the first keys, and logs their number. A document without keys is an error.

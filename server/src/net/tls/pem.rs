@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kvwatch_http::text_file;
 use tokio_rustls::rustls::RootCertStore;
 use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
@@ -34,16 +35,15 @@ impl PemFile {
         before.content != self.content
     }
 
-    /// The content without a byte order mark.
     pub(super) fn content(&self) -> Result<&[u8], String> {
         let content = self.content.as_deref();
-        let content = content.map_err(|error| self.unreadable(error))?;
-        Ok(content.strip_prefix(b"\xef\xbb\xbf").unwrap_or(content))
+        content.map_err(|error| self.unreadable(error))
     }
 
     /// Every PEM section of one kind.
     pub(super) fn sections<T: PemObject>(&self) -> Result<Vec<T>, String> {
-        let sections: Result<_, _> = T::pem_slice_iter(self.content()?).collect();
+        let text = text_file::decode_lossy(self.content()?);
+        let sections: Result<_, _> = T::pem_slice_iter(text.as_bytes()).collect();
         sections.map_err(|error| self.unreadable(&error))
     }
 
@@ -82,7 +82,8 @@ pub(super) fn identity(
 ) -> Result<Arc<CertifiedKey>, String> {
     let (cert_path, key_path) = (cert.path.display(), key.path.display());
     let chain = cert.certificates()?;
-    let private = PrivateKeyDer::from_pem_slice(key.content()?).map_err(|error| match error {
+    let text = text_file::decode_lossy(key.content()?);
+    let private = PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| match error {
         pem::Error::NoItemsFound => {
             format!(
                 "{key_path} has no private key, or an encrypted one: it must be a plain one, PEM"

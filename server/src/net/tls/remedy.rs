@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use kvwatch_http::text_file;
+
 use crate::config::ServerOptions;
 use crate::error::AnyError;
 
@@ -27,7 +29,7 @@ pub(crate) fn of_certificates(options: &ServerOptions, error: AnyError) -> AnyEr
 /// What a file has if it lacks what is needed.
 fn instead(file: &Path, needed: &str) -> Option<&'static str> {
     let content = fs::read(file).ok()?;
-    let text = String::from_utf8_lossy(&content);
+    let text = text_file::decode_lossy(&content);
     if text.contains(needed) {
         return None;
     }
