@@ -9,42 +9,15 @@ const LONGEST_WAIT: Duration = Duration::from_secs(86_400);
 ///
 /// Only zero needs no unit, because `500` could mean seconds or milliseconds.
 pub(crate) fn parse_any(text: &str) -> Result<Option<Duration>, String> {
+    // To humantime, `5M` would be months.
     let text = text.trim().to_lowercase();
     match text.parse::<f64>() {
         Ok(0.0) => Ok(Some(Duration::ZERO)),
         Ok(number) if number > 0.0 && number.is_finite() => {
             Err(format!("add a unit: {number}ms or {number}s"))
         }
-        _ => Ok(sum_of_parts(&text)),
+        _ => Ok(humantime::parse_duration(&text).ok()),
     }
-}
-
-fn sum_of_parts(mut text: &str) -> Option<Duration> {
-    let mut total = Duration::ZERO;
-    loop {
-        let (number, rest) = text.split_at(text.find(char::is_alphabetic)?);
-        let is_past_unit = |next: char| !next.is_alphabetic();
-        let (unit, rest) = rest.split_at(rest.find(is_past_unit).unwrap_or(rest.len()));
-        let seconds = number.trim().parse::<f64>().ok()? * seconds_in(unit)?;
-        total = total.checked_add(Duration::try_from_secs_f64(seconds).ok()?)?;
-        if rest.is_empty() {
-            return Some(total);
-        }
-        text = rest;
-    }
-}
-
-fn seconds_in(unit: &str) -> Option<f64> {
-    Some(match unit {
-        "ns" => 1e-9,
-        "us" | "µs" | "μs" => 1e-6,
-        "ms" | "msec" | "millisecond" | "milliseconds" => 1e-3,
-        "s" | "sec" | "secs" | "second" | "seconds" => 1.0,
-        "m" | "min" | "mins" | "minute" | "minutes" => 60.0,
-        "h" | "hour" | "hours" => 3600.0,
-        "d" | "day" | "days" => 86_400.0,
-        _ => return None,
-    })
 }
 
 /// Parses a time of up to a day.
@@ -67,8 +40,13 @@ mod tests {
 
     #[test]
     fn reads_times_with_a_unit() {
-        let times = ["0", "250ms", " 1.5 S", "2 min", "1d", "1m 30s"].map(parse);
-        let millis = [0, 250, 1_500, 120_000, 86_400_000, 90_000];
+        let times = [
+            "0", "250ms", " 1.5 S", "2 min", "1d", "1m 30s", "5M", "30min", "1h30m",
+        ]
+        .map(parse);
+        let millis = [
+            0, 250, 1_500, 120_000, 86_400_000, 90_000, 300_000, 1_800_000, 5_400_000,
+        ];
         assert_eq!(times, millis.map(|it| Ok(Duration::from_millis(it))));
         for text in ["", "5", "-1s", "s", "1,5s", "inf", "25h", "1m30", "1h-1s"] {
             assert!(parse(text).is_err(), "{text}");

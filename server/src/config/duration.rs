@@ -2,41 +2,14 @@
 
 use std::time::Duration;
 
-/// The units of Go, longer names first, in seconds.
-const UNITS: [(&str, f64); 8] = [
-    ("ns", 1e-9),
-    ("us", 1e-6),
-    ("µs", 1e-6),
-    ("μs", 1e-6),
-    ("ms", 1e-3),
-    ("s", 1.0),
-    ("m", 60.0),
-    ("h", 3600.0),
-];
-
 /// Parses a time such as `5m` or `1h30m`. A number without a unit counts these `seconds` each.
 pub(crate) fn parse(text: &str, seconds: f64) -> Option<Duration> {
+    // To humantime, `5M` would be months.
     let text = text.trim().to_lowercase();
     if let Ok(number) = text.parse::<f64>() {
         return Duration::try_from_secs_f64(number * seconds).ok();
     }
-    let mut rest = &*text;
-    let mut total = Duration::ZERO;
-    while !rest.is_empty() {
-        let digits = rest.find(|next: char| !next.is_ascii_digit() && next != '.')?;
-        let (number, after) = rest.split_at(digits);
-        let after = after.trim_start();
-        let found = UNITS.iter().find_map(|(name, seconds)| {
-            let after = after.strip_prefix(name)?;
-            let ends = !after.starts_with(|next: char| next.is_alphabetic());
-            ends.then_some((*seconds, after))
-        });
-        let (seconds, after) = found?;
-        let part = Duration::try_from_secs_f64(number.parse::<f64>().ok()? * seconds);
-        total = total.checked_add(part.ok()?)?;
-        rest = after.trim_start();
-    }
-    (!text.is_empty()).then_some(total)
+    humantime::parse_duration(&text).ok()
 }
 
 /// Parses the value of an option in seconds.
@@ -61,6 +34,12 @@ mod tests {
             ("250ms", 0.25),
             ("0s", 0.0),
             ("10m0s", 600.0),
+            ("5M", 300.0),
+            ("0.5h", 1800.0),
+            ("1h0m0.5s", 3600.5),
+            ("500000us", 0.5),
+            ("500000\u{b5}s", 0.5),
+            ("5000000000ns", 5.0),
         ] {
             let parsed = parse(text, 1.0);
             assert_eq!(parsed, Some(Duration::from_secs_f64(seconds)), "{text}");
