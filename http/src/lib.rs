@@ -22,6 +22,9 @@ pub mod page;
 mod protocol;
 #[cfg(feature = "server")]
 mod server;
+#[cfg(feature = "page")]
+#[doc(hidden)]
+pub mod systemd;
 #[cfg(any(feature = "client", feature = "page"))]
 #[doc(hidden)]
 pub mod text_file;

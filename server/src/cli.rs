@@ -5,13 +5,13 @@ mod commands;
 mod log;
 mod remedy;
 mod restore;
-mod systemd;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::CommandFactory as _;
+use kvwatch_http::systemd;
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
@@ -112,7 +112,7 @@ async fn serve_until_signal(options: ServerOptions, log: &LogOptions) -> Result<
 /// never will be.
 async fn ask_for_time(mut ready: oneshot::Receiver<()>) {
     while timeout(START_STEP, &mut ready).await.is_err() {
-        systemd::extend_timeout(2 * START_STEP);
+        extend_timeout(2 * START_STEP);
     }
 }
 
@@ -121,8 +121,13 @@ async fn report_slow_stop() {
     loop {
         sleep(STOP_STEP).await;
         tracing::warn!("still shutting down: a kill would lose no acknowledged write");
-        systemd::extend_timeout(2 * STOP_STEP);
+        extend_timeout(2 * STOP_STEP);
     }
+}
+
+/// Asks systemd for so much more time to start or stop.
+fn extend_timeout(time: Duration) {
+    systemd::notify(&format!("EXTEND_TIMEOUT_USEC={}", time.as_micros()));
 }
 
 #[cfg(test)]

@@ -119,7 +119,7 @@ pub(crate) const PACKAGES: &[(&str, Layers)] = &[
         &[
             "server client",
             "admission page protocol trust",
-            "text_file",
+            "systemd text_file",
         ],
     ),
     (
