@@ -107,6 +107,7 @@ pub mod flume;
 pub mod guide;
 pub mod latest;
 mod lock_file;
+mod log_pause;
 #[cfg(feature = "metrics")]
 pub mod metrics;
 pub mod mirror;
@@ -142,7 +143,7 @@ pub use work_queue::WorkQueue;
 
 // Rustdoc shows most of these in the module of their job.
 #[doc(hidden)]
-pub use {kvwatch_core::*, lock_file::LockFile, receives::Items};
+pub use {kvwatch_core::*, lock_file::LockFile, log_pause::LogPause, receives::Items};
 
 /// Errors, lags and the reasons for which a watcher ends. [Handling errors](guide::errors) has the remedies.
 pub mod errors {

@@ -10,7 +10,6 @@
 //!
 //! A connection beyond the first part is an [`Overflow`]: it lives only until it is refused, or its probe is answered.
 
-mod log_pause;
 pub mod open_files;
 mod overflow;
 mod probe;
@@ -21,11 +20,11 @@ use std::io::{self, ErrorKind};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use kvwatch::LogPause;
 use tokio::net::TcpStream;
 use tokio::task::{self, JoinHandle};
 use tokio::time::sleep;
 
-pub use self::log_pause::LogPause;
 pub use self::open_files::raise_open_file_limit;
 pub use self::overflow::Overflow;
 

@@ -37,7 +37,7 @@ pub(crate) const PACKAGES: &[(&str, Layers)] = &[
             "source stream subscription",
             "decoded latest mirror progress timed",
             "receives",
-            "backoff lock_file poll_budget thread_waker",
+            "backoff lock_file log_pause poll_budget thread_waker",
         ],
     ),
     (

@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use futures_core::Stream;
+use kvwatch::LogPause;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinSet;
@@ -43,8 +44,8 @@ const MAX_WHOLE: usize = 16 * 1024 * 1024;
 #[derive(Clone)]
 pub(super) struct EarlierWatches {
     turns: Arc<Semaphore>,
-    /// When the log last said that watches wait.
-    logged: Arc<Mutex<Option<Instant>>>,
+    /// The pause after the warning that watches wait.
+    log: Arc<Mutex<LogPause>>,
 }
 
 /// The events of one watch, step by step.
@@ -74,7 +75,7 @@ impl EarlierWatches {
     pub(super) fn new() -> Self {
         Self {
             turns: Arc::new(Semaphore::new(TURNS)),
-            logged: Arc::default(),
+            log: Arc::default(),
         }
     }
 
@@ -109,22 +110,13 @@ impl EarlierWatches {
 
     /// Waits for a turn, in order of arrival.
     async fn turn(&self) -> Option<(OwnedSemaphorePermit, Instant)> {
-        if self.turns.available_permits() == 0 && self.should_log() {
+        if self.turns.available_permits() == 0 && self.log.lock().is_over() {
             tracing::warn!(
                 "watches of old revisions wait their turn at etcd: a longer history and backfill avoid that"
             );
         }
         let permit = Arc::clone(&self.turns).acquire_owned().await.ok()?;
         Some((permit, Instant::now()))
-    }
-
-    fn should_log(&self) -> bool {
-        let mut logged = self.logged.lock();
-        let is_due = logged.is_none_or(|logged| logged.elapsed() > PATIENCE);
-        if is_due {
-            *logged = Some(Instant::now());
-        }
-        is_due
     }
 }
 

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
-use kvwatch::{Selector, SelectorPart};
+use kvwatch::{LogPause, Selector, SelectorPart};
 use parking_lot::Mutex;
 
 use super::refusal::Refusal;
-use crate::admission::{LogPause, open_files};
+use crate::admission::open_files;
 
 /// The default limit on the streams of a feed.
 pub(super) const MAX_STREAMS: usize = 10_000;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, OptionFuture};
 use http::request::Parts;
 use kvwatch::source::Source;
-use kvwatch::{Hub, Mirror, Watcher};
+use kvwatch::{Hub, LogPause, Mirror, Watcher};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -20,7 +20,6 @@ use super::refusal::Refusal;
 use super::stream::Slot;
 use super::terms::Selection;
 use super::timers::Shutdown;
-use crate::admission::LogPause;
 
 /// How long a request waits for a source that is refused or between two hubs, and a barrier for one that is stale.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(5);

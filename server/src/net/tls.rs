@@ -11,8 +11,8 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kvwatch::LogPause;
 use kvwatch_etcd::ClientInfo;
-use kvwatch_http::admission::LogPause;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;

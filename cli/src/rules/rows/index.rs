@@ -1,10 +1,10 @@
 //! The place of one row: its groups, its parents, and what it grants.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use kvwatch::Revision;
 use kvwatch::mirror::View;
+use kvwatch::{LogPause, Revision};
 use kvwatch_rows::RekeyError;
 
 use super::family::{Family, Moment, child_entry};
@@ -64,8 +64,8 @@ enum Failure {
 pub(super) struct Index {
     /// By the id of their rule.
     pub(super) families: Vec<Family>,
-    /// The time of the last warning, by the id of its rule. `None` for a read, which repeats the follower's work.
-    pub(super) warned: Option<BTreeMap<usize, Instant>>,
+    /// The pause after a warning, by the id of its rule. `None` for a read, which repeats the follower's work.
+    pub(super) warned: Option<BTreeMap<usize, LogPause>>,
 }
 
 impl Index {
@@ -174,10 +174,10 @@ impl Index {
     fn warn(&mut self, policy: &Policy, id: usize, row: &Row<'_>, error: &ListError) {
         if let Some(warned) = &mut self.warned
             && warned
-                .get(&id)
-                .is_none_or(|time| time.elapsed() >= WARN_PAUSE)
+                .entry(id)
+                .or_insert(LogPause::new(WARN_PAUSE))
+                .is_over()
         {
-            warned.insert(id, Instant::now());
             let label = policy.rules[id].label.to_string();
             let rule = label.escape_debug();
             let key = row.key.escape_ascii();

@@ -2,8 +2,9 @@
 
 use std::collections::HashMap;
 use std::mem::{Discriminant, discriminant};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use kvwatch::LogPause;
 use kvwatch::mirror::View;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -120,22 +121,17 @@ fn check_claim(
     (!may_match).then_some(Reason::OtherShape { claimed, stored })
 }
 
-/// The last time of each log line.
+/// The pause after each log line.
 #[derive(Debug, Default)]
-pub(super) struct ReasonLog(Mutex<HashMap<(usize, Discriminant<Reason>), Instant>>);
+pub(super) struct ReasonLog(Mutex<HashMap<(usize, Discriminant<Reason>), LogPause>>);
 
 impl ReasonLog {
     pub(super) fn write(&self, policy: &Policy, id: usize, reason: &Reason) {
-        let mut times = self.0.lock();
         let line = (id, discriminant(reason));
-        if times
-            .get(&line)
-            .is_some_and(|time| time.elapsed() < LOG_PAUSE)
-        {
+        let new = LogPause::new(LOG_PAUSE);
+        if !self.0.lock().entry(line).or_insert(new).is_over() {
             return;
         }
-        times.insert(line, Instant::now());
-        drop(times);
         say(format_args!(
             "warning: {}: a user gets no rows by this rule, because {reason}",
             policy.rules[id].label

@@ -1,8 +1,9 @@
 //! The checks of a signed token's issuer, audience and times.
 
 use std::slice;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
+use kvwatch::LogPause;
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -14,9 +15,6 @@ const LATEST_EXPIRY: f64 = 1e11;
 
 /// The seconds by which the issuer's clock may be ahead.
 const LEEWAY: f64 = 60.0;
-
-/// The least time between two log lines about one flag.
-const LOG_PAUSE: Duration = Duration::from_secs(10);
 
 pub(super) struct Expected {
     issuer: Accepted,
@@ -72,7 +70,7 @@ impl Expected {
 struct Accepted {
     flag: &'static str,
     values: Vec<String>,
-    logged: Mutex<Option<Instant>>,
+    log: Mutex<LogPause>,
 }
 
 impl Accepted {
@@ -80,7 +78,7 @@ impl Accepted {
         Self {
             flag,
             values: values.to_vec(),
-            logged: Mutex::default(),
+            log: Mutex::default(),
         }
     }
 
@@ -89,12 +87,9 @@ impl Accepted {
     }
 
     fn log_mismatch(&self, name: &str, claim: &Value) {
-        let mut logged = self.logged.lock();
-        if logged.is_some_and(|time| time.elapsed() < LOG_PAUSE) {
+        if !self.log.lock().is_over() {
             return;
         }
-        *logged = Some(Instant::now());
-        drop(logged);
         let claim = claim.to_string();
         say(format_args!(
             "refused a token with {name} {claim:.500}: {} has {:?}",

@@ -4,7 +4,8 @@ use std::convert::Infallible;
 use std::io::ErrorKind;
 
 use flume::Sender;
-use kvwatch_http::admission::{Admission, LogPause};
+use kvwatch::LogPause;
+use kvwatch_http::admission::Admission;
 use tokio::task::JoinSet;
 use tracing::field;
 

@@ -4,8 +4,8 @@
 
 use std::sync::LazyLock;
 
+use kvwatch::LogPause;
 use kvwatch_etcd::RequestError;
-use kvwatch_http::admission::LogPause;
 use parking_lot::Mutex;
 use tonic::{Code, Status};
 
