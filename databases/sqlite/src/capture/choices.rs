@@ -60,6 +60,7 @@ impl Choices {
     /// Replaces the copy, or removes it if there is no choice.
     pub(crate) fn store_beside(&self, database: &Path) -> Result<(), Error> {
         let path = file_of(database);
+        let directory = path.parent().unwrap_or(&path);
         let replace = || {
             let next = file::beside(&path, ".new");
             // A crash may have left it.
@@ -70,13 +71,17 @@ impl Choices {
                     false => Ok(()),
                 };
             }
-            let mut file = File::create_new(&next)?;
+            // The name is fixed, so that the next call finds what a crash has left.
+            let mut file = tempfile::Builder::new()
+                .prefix(next.file_name().unwrap_or_default())
+                .rand_bytes(0)
+                .tempfile_in(directory)?;
             file::share_access(database, &next);
             file.write_all(&serde_json::to_vec(&self.0)?)?;
-            file.sync_all()?;
-            fs::rename(next, &path)?;
+            file.as_file().sync_all()?;
+            file.persist(&path)?;
             // Not every system can open a directory.
-            _ = File::open(path.parent().unwrap_or(&path)).and_then(|it| it.sync_all());
+            _ = File::open(directory).and_then(|it| it.sync_all());
             Ok(())
         };
         replace().map_err(|source| Error::File { path, source })

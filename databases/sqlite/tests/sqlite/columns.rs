@@ -143,6 +143,23 @@ fn the_choice_outlasts_a_restore() {
     }
 }
 
+/// Followers that run as other users must be able to read it.
+#[cfg(unix)]
+#[test]
+fn the_copy_of_choices_has_the_databases_mode() {
+    use std::fs::{self, Permissions};
+    use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+
+    let database = Database::new(USERS);
+    fs::set_permissions(&database.path, Permissions::from_mode(0o640)).unwrap();
+    let copy = format!("{}-kvwatch-columns", database.path.display());
+    let left_by_crash = format!("{copy}.new");
+    fs::write(&left_by_crash, "{").unwrap();
+    drop(watch(&database, &["name"]));
+    assert_eq!(fs::metadata(copy).unwrap().mode() & 0o777, 0o640);
+    assert!(!fs::exists(left_by_crash).unwrap());
+}
+
 #[test]
 fn a_choice_ends_the_read_only_mode() {
     let database = Database::new(USERS);

@@ -1,16 +1,15 @@
 //! The certificate that a server makes for itself: `--auto-tls`.
 
 use std::collections::BTreeSet;
-use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use rcgen::{CertifiedKey, generate_simple_self_signed};
+use tempfile::NamedTempFile;
 
 use crate::config::{ServerOptions, url_hosts};
 use crate::error::AnyError;
-use crate::store::disk::Folder;
+use crate::store::disk::{Folder, sync_name};
 
 /// Beside the files of the store.
 const FOLDER: &str = "auto-tls";
@@ -58,21 +57,23 @@ fn make(names: BTreeSet<String>, data: &Path, cert: &Path, key: &Path) -> Result
     Folder::create(&data.join(FOLDER))?;
     write(key, &signing_key.serialize_pem())?;
     // Last, because it tells that both are there.
-    let whole = cert.with_extension("new");
-    write(&whole, &made.pem())?;
-    Ok(fs::rename(whole, cert)?)
+    Ok(write(cert, &made.pem())?)
 }
 
+/// Replaces a file at once, with one that only the server's own user can read.
 fn write(path: &Path, text: &str) -> io::Result<()> {
-    let mut options = OpenOptions::new();
-    options.write(true).create(true).truncate(true).mode(0o600);
-    let mut file = options.open(path)?;
+    let mut file = NamedTempFile::new_in(path.with_file_name(""))?;
     file.write_all(text.as_bytes())?;
-    file.sync_all()
+    file.as_file().sync_all()?;
+    file.persist(path)?;
+    sync_name(path)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+    use std::os::unix::fs::MetadataExt as _;
+
     use super::*;
 
     #[test]
@@ -89,5 +90,8 @@ mod tests {
         let first = options();
         assert!(first[0].contains("BEGIN CERTIFICATE") && first[1].contains("PRIVATE KEY"));
         assert_eq!(options(), first);
+        let files = fs::read_dir(folder.path().join(FOLDER)).unwrap();
+        let modes = files.map(|file| file.unwrap().metadata().unwrap().mode() & 0o777);
+        assert_eq!(Vec::from_iter(modes), [0o600; 2]);
     }
 }
