@@ -200,7 +200,7 @@ impl<R: SnapshotReader, T> Updater<R, T> {
         if known <= self.view.revision {
             return None;
         }
-        if lagged.heals && self.view.revision.max(self.view.claimed) < lagged.first {
+        if lagged.heals && self.view.newest_commit() < lagged.first {
             self.healing = Some(known);
         } else {
             self.phase = Phase::Reading { at_least: known };

@@ -90,6 +90,13 @@ impl<T> View<T> {
         self.revision
     }
 
+    /// The highest revision whose commit this state can contain.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn newest_commit(&self) -> Revision {
+        self.revision.max(self.claimed)
+    }
+
     /// The position of this state in the engine's history. A watch that starts
     /// [after](crate::WatchOptions::after) it delivers every later change. A view built directly from a
     /// snapshot has epoch 0.

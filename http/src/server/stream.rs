@@ -70,6 +70,8 @@ pub(super) struct Stream {
     own_epoch: Option<u64>,
     /// Set if the client wants states.
     mirror: Option<Mirror>,
+    /// The highest revision whose commit the last state can contain.
+    newest_in_state: Revision,
     have: Have,
     types: Option<KnownTypes>,
     /// Set if the feed serves a source.
@@ -106,6 +108,7 @@ impl Stream {
             hub: current.hub,
             own_epoch: current.own_epoch,
             mirror: current.mirror,
+            newest_in_state: 0,
             have: current.have,
             types: current.types,
             status: current.status,
@@ -189,6 +192,7 @@ impl Stream {
             self.phase = Phase::Preparing(Box::new(view));
             return;
         }
+        self.newest_in_state = view.newest_commit();
         let mut digests = None;
         if let Have::Runs(runs) = &self.have {
             digests = Some(Arc::clone(runs));
@@ -387,7 +391,7 @@ impl Stream {
         let epoch = self.epoch();
         // The lowest revision of a state that needs no event of the lag.
         let known = lagged.last + u64::from(lagged.heals);
-        let heals = lagged.heals && self.changes.sent < lagged.first;
+        let heals = lagged.heals && self.changes.sent.max(self.newest_in_state) < lagged.first;
         match &self.mirror {
             Some(_) if known <= self.changes.sent => {}
             Some(_) if !heals => {

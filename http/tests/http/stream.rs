@@ -192,6 +192,24 @@ async fn accepts_a_state_ahead_of_its_hub() {
 }
 
 #[tokio::test]
+async fn replaces_a_state_from_within_a_jump() {
+    let (mut publisher, hub) = Builder::new().epoch(1).spawn().unwrap();
+    // The first read finds a key that the jump from 0 to 3 adds and removes again.
+    let mut within = Snapshot::at(1);
+    within.insert("a", "1");
+    let mut states = vec![Snapshot::at(3), within];
+    let read = move |_| states.pop().ok_or("no third read");
+    let (mirror, mut driver) = Mirror::watch(&hub, "a", read).unwrap();
+    driver.step().unwrap();
+    std::thread::spawn(move || driver.run());
+    let router = Feed::with_state(mirror).public();
+    let mut events = Events::open(&router, "key=a&state=true").await;
+    events.expect(&["hello", "state", "ready#1-0"]).await;
+    publisher.resync(3, []).unwrap();
+    events.expect(&["reset#", "ready#1-3"]).await;
+}
+
+#[tokio::test]
 async fn reports_compacted_changes_as_a_lag() {
     let mut store = Store::new();
     (0..4).for_each(|_| _ = store.put("a", "1"));
