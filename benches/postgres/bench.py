@@ -1,4 +1,4 @@
-"""The command that KVWATCH names, on PostgreSQL: bench.py [peers|cost|polls|idle|memory|refusal|bulk|slot|load|far].
+"""The command that KVWATCH names, on PostgreSQL: bench.py [peers|cost|polls|idle|memory|refusal|bulk|slot|load|far|schemas].
 
 ROUNDS=n sets the rounds, and ROWS=n the largest table. A row has an integer key and 100 bytes of text.
 BASELINE=path measures a second command in turns with the first, except in `far`.
@@ -31,6 +31,7 @@ from harness import (
     wait,
 )
 from link import Link
+from schemas import schemas
 from usage import cpu_seconds, proc_field
 
 ROUNDS = int(os.environ.get("ROUNDS") or 3)
@@ -356,7 +357,7 @@ def far(database: Database) -> None:
 
 if __name__ == "__main__":
     # The refusal comes before `memory` fills their table with dead rows.
-    parts = {part.__name__: part for part in (peers, cost, polls, idle, refusal, memory, bulk, slot, load, far)}
+    parts = {part.__name__: part for part in (peers, cost, polls, idle, refusal, memory, bulk, slot, load, far, schemas)}
     if not set(sys.argv[1:]) <= set(parts):
         sys.exit(__doc__)
     with Cluster("wal_level = logical", "autovacuum = off", "max_wal_size = 4GB") as cluster:

@@ -99,7 +99,7 @@ bench-deploy: ## the bytes and CPU time of deploying three instances under 1,000
 	target/pytest/bin/python benches/http/deploy.py $(or $(KVWATCH),target/release/kvwatch) $(ARGS)
 
 .PHONY: bench-postgres
-bench-postgres: ## the command beside pg_recvlogical, wal2json and an npm client (W=peers, cost, polls, idle, refusal, memory, bulk, slot, load or far for a part; KVWATCH=binary); needs Node
+bench-postgres: ## the command beside pg_recvlogical, wal2json and an npm client (W=peers, cost, polls, idle, refusal, memory, bulk, slot, load, far or schemas for a part; KVWATCH=binary); needs Node
 	@$(MAKE) -s packages DEBIAN_PACKAGES='iproute2 postgresql python3-venv'
 	@$(MAKE) -s packages DEBIAN_PACKAGES=postgresql-$$(ls /usr/lib/postgresql | sort -n | tail -n 1)-wal2json
 	$(if $(KVWATCH),,$(CARGO) build --release -p kvwatch-cli)
