@@ -9,7 +9,7 @@
 
 use std::time::{Duration, Instant};
 
-use postgres_protocol::escape::escape_identifier;
+use postgres_protocol::escape::{escape_identifier, escape_literal};
 use tokio::time::sleep;
 
 use super::apply::{ROW_OVERHEAD, too_large};
@@ -29,6 +29,8 @@ const ELAPSED: &str =
     "SELECT extract(epoch FROM pg_catalog.clock_timestamp() - pg_catalog.statement_timestamp())";
 /// The server's memory for the copies of all tables, in KiB. The rest goes to temporary files.
 const COPY_MEMORY: usize = 32 << 10;
+/// The most cursors that a request declares without [`isolate`]. Their copies of its text take a few MiB.
+const MAX_PLAIN_CURSORS: usize = 50;
 /// The server is silent while it copies. Each multiple of this size adds one timeout.
 const BYTES_PER_TIMEOUT: usize = 32 << 20;
 
@@ -178,7 +180,12 @@ impl<'a> Reader<'a> {
         debug_assert_eq!(self.counts.len(), self.tables.len());
         let declare =
             |(nth, query)| format!("DECLARE copy{nth} NO SCROLL CURSOR WITH HOLD FOR {query};");
-        let cursors = String::from_iter(queries.iter().enumerate().map(declare));
+        let declarations = queries.iter().enumerate().map(declare);
+        let cursors = if queries.len() > MAX_PLAIN_CURSORS && self.round.has_plpgsql {
+            isolate(declarations)
+        } else {
+            String::from_iter(declarations)
+        };
         let memory = set_local("work_mem", &memory_per_copy(&self.sizes).to_string());
         let sql = format!("{before} {memory} CLOSE ALL; {cursors} COMMIT AND CHAIN");
         // A commit that fails begins no transaction, and may leave some of the cursors.
@@ -231,6 +238,16 @@ impl<'a> Reader<'a> {
             .await;
         }
     }
+}
+
+/// One statement that runs each declaration as a text of its own.
+///
+/// The server keeps a copy of the whole request for each cursor, which would grow with the square of the tables. Separate
+/// requests would hold the locks while they wait for the link.
+fn isolate(declarations: impl Iterator<Item = String>) -> String {
+    let execute = |sql: String| format!("EXECUTE {};", escape_literal(&sql));
+    let block = format!("BEGIN {} END", String::from_iter(declarations.map(execute)));
+    format!("DO {};", escape_literal(&block))
 }
 
 /// The memory for each copy, in KiB. All have the same limit, so large tables share what small ones leave.

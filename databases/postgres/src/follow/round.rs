@@ -17,6 +17,9 @@ use crate::plan::Plan;
 /// A wait for other sessions is reported after this long.
 pub(super) const REPORT_AFTER: Duration = Duration::from_secs(1);
 
+const HAS_PLPGSQL: &str =
+    "(SELECT has_language_privilege(oid, 'USAGE') FROM pg_language WHERE lanname = 'plpgsql')";
+
 /// The description of the tables, which holds while the fingerprint stays the same.
 pub(super) struct Round {
     pub(super) tables: Vec<Table>,
@@ -29,6 +32,8 @@ pub(super) struct Round {
     pub(super) slot: String,
     /// Whether the server was a standby at the round's start.
     pub(super) is_standby: bool,
+    /// Whether the role may run a `DO` block, which it may by default.
+    pub(super) has_plpgsql: bool,
 }
 
 impl Round {
@@ -42,8 +47,10 @@ impl Round {
         let all = fingerprint(names(), Edits::All);
         let relevant = fingerprint(names(), Edits::Relevant);
         let parts = Parts::sql(names());
-        let sql = format!("{PREAMBLE} SELECT {all}, {relevant}, {parts}, pg_is_in_recovery()");
-        let [of_all, relevant, parts, is_standby] = db.query_one(&sql).await?;
+        let sql = format!(
+            "{PREAMBLE} SELECT {all}, {relevant}, {parts}, pg_is_in_recovery(), {HAS_PLPGSQL}"
+        );
+        let [of_all, relevant, parts, is_standby, has_plpgsql] = db.query_one(&sql).await?;
         state.is_standby.send_replace(is_standby == "t");
         let is_revoked = rights::is_revoked(db, &state.shown, state.is_revoked).await?;
         state.set_revoked(is_revoked);
@@ -51,6 +58,7 @@ impl Round {
         let mut round = Self {
             slot: random_name(),
             is_standby: is_standby == "t",
+            has_plpgsql: has_plpgsql == "t",
             tables: describe_all(db, &plan.tables, &known).await?,
             holds: format!("{all} = {}", escape_literal(&of_all)),
             relevant,

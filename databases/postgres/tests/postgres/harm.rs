@@ -222,3 +222,43 @@ fn remove_frees_a_table_without_a_key() {
         Err(Error::NothingWatched)
     ));
 }
+
+/// Creates tables whose column needs every kind of quoting, and polls them as a role that may only read.
+fn poll_many_tables(db: &Cluster, count: usize) -> Consumer {
+    let names = Vec::from_iter((0..count).map(|nth| format!("t{nth}")));
+    let create = |name: &String| {
+        format!(
+            r#"CREATE TABLE {name}(id int PRIMARY KEY, "v'$$" text); INSERT INTO {name} VALUES (1, '{name}');"#
+        )
+    };
+    db.sql(&String::from_iter(names.iter().map(create)));
+    db.sql("CREATE ROLE r LOGIN; GRANT SELECT ON ALL TABLES IN SCHEMA public TO r");
+    let names = Vec::from_iter(names.iter().map(String::as_str));
+    let mut consumer = Consumer::new(watched(&db.url_of("r"), &names).or_poll(POLL), &names);
+    assert_eq!(consumer.after(db, "INSERT INTO t7 VALUES (2)"), 0);
+    consumer
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn many_tables_take_little_server_memory() {
+    let db = Cluster::new("");
+    let _consumer = poll_many_tables(&db, 300);
+    let process = db
+        .sql("SELECT pid FROM pg_stat_activity WHERE usename = 'r' ORDER BY backend_start LIMIT 1");
+    let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap();
+    let mebibytes = |field: &str| {
+        let (_, rest) = status.split_once(field).unwrap();
+        let kibibytes: u64 = rest.split_whitespace().next().unwrap().parse().unwrap();
+        kibibytes >> 10
+    };
+    let peak = mebibytes("VmHWM:") - mebibytes("RssShmem:") - mebibytes("RssFile:");
+    assert!(peak < 130, "{peak} MiB");
+}
+
+#[test]
+fn many_tables_need_no_plpgsql() {
+    let db = Cluster::new("");
+    db.sql("REVOKE USAGE ON LANGUAGE plpgsql FROM PUBLIC");
+    poll_many_tables(&db, 60);
+}
