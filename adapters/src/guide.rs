@@ -25,7 +25,7 @@
 //! | --- | --- |
 //! | change | a put or a delete of one key, as the store publishes it |
 //! | transaction | changes that share one revision; watchers receive them together |
-//! | revision | the number of a transaction. Revisions increase, and may skip numbers |
+//! | revision | the number of a transaction. Revisions increase. A store that skips numbers sets [`sparse_revisions`](crate::Builder::sparse_revisions) |
 //! | event | a change with its revision, as a watcher receives it |
 //! | ingress | the bounded queue between the publisher and the dispatcher |
 //! | dispatch | to put an event into the queue of each watcher that matches it |

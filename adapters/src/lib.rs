@@ -32,7 +32,7 @@
 //! | [`Hub`] | the consumers' end: registers watchers. Clone it freely |
 //! | [`Watcher`] | receives events: blocking, `async`, as an iterator, as a `Stream`, or in batches |
 //!
-//! A [`Change`] owns its key and value. To publish slices, use a [`Draft`].
+//! A [`Change`] owns its key and value. To publish slices, use a [`Draft`]. If your store's commit awaits, use a [`Committer`].
 //!
 //! The modules [`publishing`], [`watching`], [`resuming`], [`errors`] and [`stats`] group the other types by job. You can
 //! also import each of those types from the root, as in `use kvwatch::RecvError`.
@@ -101,6 +101,7 @@
 #[cfg(feature = "async-std")]
 pub mod async_std;
 mod backoff;
+mod committer;
 pub mod decoded;
 #[cfg(feature = "flume")]
 pub mod flume;
@@ -135,6 +136,7 @@ pub use kvwatch_core::{
 };
 
 pub use backoff::Backoff;
+pub use committer::Committer;
 pub use latest::Latest;
 pub use mirror::Mirror;
 pub use stream::WatcherExt;
@@ -147,6 +149,7 @@ pub use {kvwatch_core::*, lock_file::LockFile, log_pause::LogPause, receives::It
 
 /// Errors, lags and the reasons for which a watcher ends. [Handling errors](guide::errors) has the remedies.
 pub mod errors {
+    pub use crate::committer::CommitError;
     pub use kvwatch_core::{
         BookmarkError, BuildError, CompactError, EndReason, LagReason, Lagged, LineageError,
         PublishError, PublishErrorKind, RecvError, RecvTimeoutError, ReplayError, ReserveError,

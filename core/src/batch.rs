@@ -107,8 +107,8 @@ impl<'a> Batch<'a> {
     /// # let (mut publisher, hub) = Builder::new().spawn()?;
     /// # let mut watcher = hub.watch(Selector::all())?;
     /// publisher.publish_transactions([
-    ///     (3, vec![Change::put("a", "1"), Change::put("b", "1")]),
-    ///     (4, vec![Change::delete("a")]),
+    ///     (1, vec![Change::put("a", "1"), Change::put("b", "1")]),
+    ///     (2, vec![Change::delete("a")]),
     /// ])?;
     /// for transaction in watcher.recv_batch()?.transactions() {
     ///     println!("id: {}", transaction.bookmark());
@@ -289,7 +289,7 @@ mod tests {
 
     /// A watcher of events with these revisions.
     fn watcher_of(revisions: &[Revision]) -> Watcher {
-        let (mut publisher, hub) = Builder::new().spawn().unwrap();
+        let (mut publisher, hub) = Builder::new().sparse_revisions(true).spawn().unwrap();
         let watcher = hub.watch(Selector::all()).unwrap();
         for transaction in revisions.chunk_by(|one, next| one == next) {
             let changes = transaction.iter().map(|_| Change::put("k", "v"));

@@ -204,6 +204,26 @@ impl Builder {
         self
     }
 
+    /// Declares that the store skips revisions, as one that numbers its commits by a clock or a log position does.
+    /// Default: `false`.
+    ///
+    /// By default, revisions are consecutive. If a publish starts above the next revision, watchers get a lag for
+    /// the numbers between, because a commit or a snapshot may be missing there. With sparse revisions a skip causes
+    /// no lag, so the store must report each such gap with [`Publisher::lost`]. A skip within one call never causes a lag.
+    ///
+    /// ```
+    /// # use kvwatch_core::{Builder, Change};
+    /// let (mut publisher, hub) = Builder::new().sparse_revisions(true).spawn()?;
+    /// let mut watcher = hub.watch("a")?;
+    /// publisher.publish_transactions([(500, [Change::put("a", "1")])])?;
+    /// assert_eq!(watcher.recv()?.revision(), 500);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn sparse_revisions(mut self, is_sparse: bool) -> Self {
+        self.config.sparse_revisions = is_sparse;
+        self
+    }
+
     /// Sets the epoch that every [`Bookmark`](crate::Bookmark) of this engine contains. Default: random.
     ///
     /// Give all nodes of a replicated store the same epoch, so that consumers can resume on any of
@@ -459,6 +479,7 @@ impl fmt::Debug for Builder {
             .field("ingress_bytes", &self.config.ingress_bytes)
             .field("max_watchers", &self.config.max_watchers)
             .field("start_revision", &self.config.start_revision)
+            .field("sparse_revisions", &self.config.sparse_revisions)
             .field("epochs", &self.config.epochs)
             .field("inline_dispatch", &self.config.inline_dispatch)
             .field("replay", &self.config.replay.is_open())

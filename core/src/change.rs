@@ -9,7 +9,8 @@ use bytes::Bytes;
 /// one".
 ///
 /// The publisher numbers transactions consecutively, unless the store assigns its own revisions, such
-/// as Raft log indexes. These must increase, may skip numbers, and must not exceed [`MAX_REVISION`].
+/// as Raft log indexes. These must increase, and must not exceed [`MAX_REVISION`]. A store that skips numbers
+/// declares [`sparse_revisions`](crate::Builder::sparse_revisions).
 pub type Revision = u64;
 
 /// The largest revision that can be published. The number above it means "never".

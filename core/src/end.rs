@@ -36,12 +36,10 @@ pub enum EndReason {
     /// Everything published was delivered first. Read the store again, and watch the hub of its new
     /// engine.
     SourceReset,
-    /// The publisher was shut down or dropped before it published the store's last commit, because that publish was
-    /// cancelled or refused. Everything published was delivered first, but the store has more. Bookmarks stay before
-    /// that commit: resume from a log or another node, or read the store again.
-    ///
-    /// The engine can know this only if the store numbers the revisions, as with
-    /// [`publish_transactions`](crate::Publisher::publish_transactions) and [`Draft::at`](crate::Draft::at).
+    /// The publisher was shut down or dropped, and the store may have a commit that it has not published: a publish was
+    /// cancelled or refused, or a [`Permit`](crate::Permit) or a [`Draft`](crate::Draft) was dropped. Everything
+    /// published was delivered first. Bookmarks stay before that commit: resume from a log or another node, or read
+    /// the store again.
     Unpublished,
 }
 

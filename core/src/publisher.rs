@@ -70,8 +70,8 @@ pub use permit::{Permit, ReserveError};
 /// [`close`](Self::close) does the same and waits for it. Once the dispatcher has stopped,
 /// publishing fails with [`Closed`](crate::PublishErrorKind::Closed).
 ///
-/// If the publish of a store's own revision was cancelled or refused, and that revision is still unpublished,
-/// watchers end with [`EndReason::Unpublished`] instead.
+/// Watchers end with [`EndReason::Unpublished`] instead if the store may have an unpublished commit: after a cancelled
+/// or refused publish of its own revision, or after [a dropped permit](Permit#a-dropped-permit) or draft.
 ///
 /// # Multiple writers
 ///

@@ -193,16 +193,17 @@ pub(super) async fn reliable_nothing_is_published_when_a_publish_is_cancelled<Rt
         cancel(publisher.publish_transaction(batch())),
         cancel(publisher.publish_transactions(vec![(9, batch())])),
     ];
-    assert_eq!(publisher.revision(), 1);
+    // The two publishes that the engine numbers have become a lag.
+    assert_eq!(publisher.revision(), 3);
     let waiting = cancel(publisher.reserve());
 
     let dispatching = thread::spawn(|| dispatcher.run());
     on_a_thread(move || eventually("a wake-up", || waiting() > 0)).await;
     assert_eq!(cancelled.map(|wakes| wakes()), [0; 4]);
-    // Dropping a permit frees its room.
-    drop(publisher.reserve().await.expect("it runs"));
+    // Aborting a permit frees its room.
+    publisher.reserve().await.expect("it runs").abort();
     let permit = publisher.reserve().await.expect("it runs");
-    assert_eq!(permit.publish(put("k")), Ok(2));
+    assert_eq!(permit.publish(put("k")), Ok(4));
     // The store goes on without revision 9.
     let later = publisher.publish_transactions(vec![(12, batch())]);
     assert_eq!(later.await, Ok(12));
@@ -211,8 +212,8 @@ pub(super) async fn reliable_nothing_is_published_when_a_publish_is_cancelled<Rt
         .iter()
         .map(|item| item.map(|event| event.revision()))
         .collect();
-    let lagged = Err(RecvError::Lagged(lost(3, 11, false)));
-    assert_eq!(got, [Ok(1), Ok(2), lagged, Ok(12)]);
+    let lag = |first, last| Err(RecvError::Lagged(lost(first, last, false)));
+    assert_eq!(got, [Ok(1), lag(2, 3), Ok(4), lag(5, 11), Ok(12)]);
     on_a_thread(|| dispatching.join().expect("no panic")).await;
 }
 
@@ -230,7 +231,8 @@ pub(super) async fn reliable_nothing_is_lost_when_publishes_are_cancelled_under_
                 break;
             }
             // The value is the number of the change, so that a second publish of it shows.
-            let change = Change::put("k", (publisher.revision() + 1).to_string());
+            let revision = publisher.revision() + 1;
+            let change = Change::put("k", revision.to_string());
             let cancelled = if round % 2 == 0 {
                 let reserving = pin!(publisher.reserve());
                 match select(reserving, ready(())).await {
@@ -241,7 +243,9 @@ pub(super) async fn reliable_nothing_is_lost_when_publishes_are_cancelled_under_
                     Either::Right(_) => true,
                 }
             } else {
-                let publishing = pin!(publisher.publish(change));
+                // Only a store that numbers its commits may retry without a lag.
+                let entries = vec![(revision, vec![change])];
+                let publishing = pin!(publisher.publish_transactions(entries));
                 match select(publishing, ready(())).await {
                     Either::Left((published, _)) => published.is_err(),
                     Either::Right(_) => true,
@@ -250,7 +254,7 @@ pub(super) async fn reliable_nothing_is_lost_when_publishes_are_cancelled_under_
             if cancelled {
                 refused += 1;
                 if refused.is_multiple_of(2) {
-                    drop(publisher.reserve().await.expect("it runs"));
+                    publisher.reserve().await.expect("it runs").abort();
                 }
             }
         }

@@ -706,10 +706,10 @@ fn ordered_revisions_go_on_when_a_value_panics_in_its_drop() {
         publisher.publish_transactions([(2, [change()])])
     }));
     assert!(many.is_err());
-    assert_eq!(publisher.publish(put("k")).unwrap(), 2);
-    for revision in 1..=2 {
-        assert_eq!(watcher.recv().unwrap().revision(), revision);
-    }
+    assert_eq!(publisher.publish(put("k")).unwrap(), 3);
+    assert_eq!(watcher.recv().unwrap().revision(), 1);
+    assert!(matches!(watcher.recv(), Err(RecvError::Lagged(lag)) if lag.last == 2));
+    assert_eq!(watcher.recv().unwrap().revision(), 3);
 }
 
 /// The last reference to a value may be dropped by any thread: by a watcher that takes the next

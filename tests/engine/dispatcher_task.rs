@@ -162,7 +162,7 @@ async fn blocking_calls_free_the_dispatchers_task() {
                 1 => drop(watcher.recv_timeout(HANG).unwrap()),
                 2 => drop(watcher.latest().recv_timeout(HANG).unwrap()),
                 _ => {
-                    drop(publisher.reserve_async().await);
+                    publisher.reserve_async().await.unwrap().abort();
                     let revision = publisher.publish(put("k")).unwrap();
                     eventually("it is dispatched", || hub.dispatched() == revision);
                 }

@@ -127,12 +127,13 @@ fn discarded_draft_leaves_no_change() {
     leaked.put("leaked", "v");
     mem::forget(leaked);
     publisher.draft().at(5).put("kept", "v").publish().unwrap();
+    assert!(matches!(watcher.try_recv(), Err(TryRecvError::Lagged(lag)) if lag.last == 4));
     assert_eq!(watcher.try_recv().unwrap().key(), "kept");
 }
 
-/// What a watcher of everything gets from one draft, and from a later publish at revision 9.
+/// What a watcher of everything gets from one draft, and from a later publish at revision 9 of a sparse store.
 fn received(fill: impl FnOnce(&mut Draft<'_>)) -> Vec<String> {
-    let (mut publisher, hub) = Builder::new().spawn().unwrap();
+    let (mut publisher, hub) = Builder::new().sparse_revisions(true).spawn().unwrap();
     let mut watcher = hub.watch(Selector::all()).unwrap();
     fill(&mut publisher.draft());
     publisher.draft().at(9).publish().unwrap();

@@ -205,7 +205,7 @@ fn resync_to_the_next_revision_is_an_ordinary_transaction() {
 
 #[test]
 fn reliable_refused_revisions_are_told_when_the_store_goes_on_without_them() {
-    let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new());
+    let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new().sparse_revisions(true));
     let mut watcher = hub.watch("k").unwrap();
     let entry = |revision| (revision, vec![put("k")]);
     let refused = publisher
@@ -238,7 +238,7 @@ fn reliable_refused_revisions_are_told_when_the_store_goes_on_without_them() {
     assert_eq!(watcher.try_recv().unwrap().revision(), 3);
     assert_eq!(lag(&mut watcher), lost(4, 6, false));
     assert_eq!(ready_revisions(&mut watcher), [7]);
-    // A store may skip numbers that it never handed in.
+    // A sparse store may skip numbers that it never handed in.
     publisher
         .publish_transactions([entry(10), entry(12)])
         .unwrap();

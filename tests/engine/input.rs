@@ -195,18 +195,19 @@ fn publish_succeeds_when_there_is_nothing_to_publish() {
         1,
         "an empty one"
     );
-    publisher.publish_transactions([(5, vec![])]).unwrap();
+    publisher.publish_transactions([(2, vec![])]).unwrap();
     assert_eq!(
         (ready_revisions(&mut watcher), watcher.progress()),
-        (vec![], 5)
+        (vec![], 2)
     );
     assert_eq!(hub.stats().published_transactions, 2);
 }
 
 #[test]
 fn reliable_input_comes_back_when_the_ingress_is_full() {
+    let builder = Builder::new().sparse_revisions(true);
     let (mut publisher, hub, dispatcher) =
-        inline_engine(Builder::new().inline_dispatch(false).ingress_capacity(2));
+        inline_engine(builder.inline_dispatch(false).ingress_capacity(2));
     let mut watcher = hub.watch(Selector::all()).unwrap();
     for _ in 0..2 {
         publisher.try_publish(put("k")).unwrap();

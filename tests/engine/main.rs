@@ -3,14 +3,16 @@
 //! One binary for all of them: it links once, and tests that wait run beside tests that work.
 
 mod accounts;
-mod async_store;
+mod apply_task;
 mod cancellation;
 mod cases;
 mod checker;
 mod closes;
+mod committer;
 mod corpus;
 mod decoded;
 mod dispatcher_task;
+mod doubt;
 mod draft;
 mod empty_tasks;
 mod exactly_once;
@@ -44,6 +46,7 @@ mod receivers;
 mod replay;
 mod resuming;
 mod runtimes;
+mod skips;
 mod state_watcher;
 mod subscription;
 mod tasks;

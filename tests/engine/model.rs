@@ -93,6 +93,7 @@ fn op() -> impl Strategy<Value = Op> {
         1 => (0..12_u64).prop_map(Op::Compact),
         1 => (1..5_u64).prop_map(Op::Lost),
         2 => (0..5_u64, changes()).prop_map(|(count, changes)| Op::Resync(count, changes)),
+        2 => prop::sample::select(vec![Op::DropPermit, Op::AbortPermit, Op::CancelPublish]),
     ]
 }
 
@@ -116,10 +117,11 @@ proptest! {
     #[test]
     fn engine_and_model_agree_on_random_schedules(
         history in prop_oneof![Just(0_usize), 1..20_usize, Just(10_000)],
+        is_sparse in any::<bool>(),
         ops in prop::collection::vec(op(), 1..80),
         cancelled in prop::option::of(cancelled()),
     ) {
-        let mut model = Model::new(history);
+        let mut model = Model::new(history, is_sparse);
         for op in ops {
             if let Err(difference) = model.step(op.clone()) {
                 prop_assert!(false, "at {op:?}: {difference}");

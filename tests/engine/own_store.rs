@@ -12,7 +12,7 @@ use futures::StreamExt as _;
 use futures::channel::oneshot;
 use futures::executor::block_on;
 use kvwatch::mirror::View;
-use kvwatch::{Bookmark, Builder, RecvError, Selector, TryRecvError, Watcher};
+use kvwatch::{Bookmark, Builder, EndReason, Selector, TryRecvError, Watcher};
 use kvwatch_tests::{HANG, join_in_time};
 use redb::backends::InMemoryBackend;
 use redb::{Database, StorageBackend, TableDefinition};
@@ -212,8 +212,9 @@ fn write_reports_a_commit_in_doubt() {
 
     fails.store(true, Ordering::Relaxed);
     store.write(&[("app/a", Some("2"))]).unwrap_err();
-    assert!(matches!(watcher.try_recv(), Err(TryRecvError::Lagged(lag)) if lag.last == 2));
     store.close().unwrap();
+    let end = TryRecvError::Closed(EndReason::Unpublished);
+    assert_eq!(watcher.try_recv(), Err(end));
     join_in_time(mirror_thread);
 }
 
@@ -227,10 +228,9 @@ fn write_after_a_doubt_is_published() {
 
     // The store recovers without the failed commit.
     store.database = failing_store(&tempfile::tempdir().unwrap()).0.database;
-    assert_eq!(store.write(&[("app/a", Some("3"))]).unwrap(), 3);
-    assert!(matches!(watcher.recv(), Err(RecvError::Lagged(_))));
+    assert_eq!(store.write(&[("app/a", Some("3"))]).unwrap(), 2);
     assert_eq!(watcher.recv().unwrap().value().unwrap(), "3");
-    assert_eq!(store.read(&keys()).unwrap().revision(), 3);
+    assert_eq!(store.read(&keys()).unwrap().revision(), 2);
 }
 
 #[test]
@@ -263,7 +263,7 @@ fn save_one_item(store: &Store, (mut cache, watcher): (Cache, Watcher)) -> (Rows
 }
 
 #[test]
-fn each_read_is_saved_at_its_own_revision() {
+fn copy_is_saved_before_a_commit_in_doubt() {
     let directory = tempfile::tempdir().unwrap();
     let (store, fails) = failing_store(&directory);
     let (mut cache, watcher) = Cache::start(&store, keys()).unwrap();
@@ -276,9 +276,9 @@ fn each_read_is_saved_at_its_own_revision() {
         saved.push(bookmark.revision);
         Ok(())
     };
-    cache.follow(&store, watcher, save).unwrap();
-    // The lag covers revision 2, which the read lacks, but a reopened store may have.
-    assert!(saved.len() > 1 && saved.iter().all(|revision| *revision == 1));
+    cache.follow(&store, watcher, save).unwrap_err();
+    // The copy lacks revision 2, which a reopened store may have.
+    assert_eq!(saved, [1]);
 }
 
 #[test]

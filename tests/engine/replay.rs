@@ -283,7 +283,9 @@ fn reliable_lag_is_reported_when_the_store_fails_or_answers_wrongly() {
         let builder = Builder::new().start_revision(50).replay(store.clone());
         let (mut publisher, hub, _dispatcher) = inline_engine(builder);
         let mut watcher = hub.watch_with("k", from(1)).unwrap();
-        publisher.publish_transactions([store.commit(52)]).unwrap();
+        publisher
+            .publish_transactions([store.commit(51), store.commit(52)])
+            .unwrap();
         let lag = replay_failed(1, 50);
         assert_eq!(lag_and_rest(&mut watcher), (lag, vec![52, 52]));
         let stats = hub.stats();

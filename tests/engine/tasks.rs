@@ -286,12 +286,12 @@ fn permits_publish_what_the_wait_made_room_for() {
     assert!(publisher.reserve_async().now_or_never().is_none());
 
     let thread = std::thread::spawn(|| dispatcher.run());
-    drop(publisher.reserve().unwrap());
+    publisher.reserve().unwrap().abort();
     let permit = publisher.reserve().unwrap();
-    assert_eq!(permit.publish_transactions([(7, [put("k")])]).unwrap(), 7);
+    assert_eq!(permit.publish_transactions([(2, [put("k")])]).unwrap(), 2);
     publisher.close(HANG).unwrap();
     thread.join().unwrap();
-    assert_eq!(revisions(watcher.iter().map(Result::unwrap)), [1, 7]);
+    assert_eq!(revisions(watcher.iter().map(Result::unwrap)), [1, 2]);
 }
 
 #[test]
@@ -308,7 +308,7 @@ fn transactions_are_dropped_and_reported_without_room() {
 
     let thread = std::thread::spawn(|| dispatcher.run());
     let permit = publisher.reserve_timeout(HANG).unwrap();
-    permit.publish_transactions([(8, [put("k")])]).unwrap();
+    permit.publish_transactions([(7, [put("k")])]).unwrap();
     publisher.close(HANG).unwrap();
     thread.join().unwrap();
     let received: Vec<_> = watcher.iter().collect();
@@ -322,5 +322,5 @@ fn transactions_are_dropped_and_reported_without_room() {
         panic!("{received:?}")
     };
     assert_eq!((first.revision(), second.revision()), (1, 1));
-    assert_eq!((lagged.first, lagged.last, last.revision()), (2, 6, 8));
+    assert_eq!((lagged.first, lagged.last, last.revision()), (2, 6, 7));
 }

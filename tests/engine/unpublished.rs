@@ -98,9 +98,9 @@ fn reported_revisions_end_normally() {
 }
 
 #[test]
-fn cancelled_engine_revision_ends_normally() {
+fn cancelled_engine_revision_ends_after_its_lag() {
     let end = end_after(|publisher| drop(publisher.publish_async(put("k"))));
-    assert_eq!(end, (EndReason::ShutDown, 1));
+    assert_eq!(end, (EndReason::ShutDown, 2));
     let end = end_after_draft(|draft| drop(draft.put("k", "v").publish_async()));
     assert_eq!(end, EndReason::ShutDown);
 }
@@ -119,9 +119,9 @@ fn cancelled_draft_shows_in_the_end() {
 }
 
 #[test]
-fn uncommitted_draft_ends_normally() {
+fn only_a_rolled_back_draft_ends_normally() {
     let end = end_after_draft(|draft| _ = draft.at(2).put("k", "v"));
-    assert_eq!(end, EndReason::ShutDown);
+    assert_eq!(end, EndReason::Unpublished);
     for next_attempt in [None, Some(2), Some(3)] {
         let end = end_after_draft(|draft| {
             drop(draft.at(2).put("k", "v").publish_async());
@@ -130,7 +130,7 @@ fn uncommitted_draft_ends_normally() {
                 draft.at(revision).put("k", "v");
             }
         });
-        assert_eq!(end, EndReason::ShutDown);
+        assert_eq!(end == EndReason::ShutDown, next_attempt.is_none());
     }
 }
 
@@ -139,7 +139,6 @@ fn retried_draft_ends_normally() {
     let end = end_after_draft(|draft| {
         drop(draft.at(2).put("k", "v").publish_async());
         draft.publish().unwrap();
-        draft.at(3).put("k", "v");
     });
     assert_eq!(end, EndReason::ShutDown);
 }

@@ -38,7 +38,7 @@ impl Node {
     }
 
     async fn with_grace(grace: Duration) -> Self {
-        let (publisher, hub) = Builder::new().spawn().unwrap();
+        let (publisher, hub) = Builder::new().sparse_revisions(true).spawn().unwrap();
         let etcd = Etcd::for_hub(hub.clone()).build();
         Self::serve(publisher, hub, etcd, grace).await
     }

@@ -60,7 +60,7 @@ async fn logins_and_other_services_are_mounted() {
 
 #[tokio::test]
 async fn stop_delivers_everything_published() {
-    let (mut publisher, hub) = Builder::new().spawn().unwrap();
+    let (mut publisher, hub) = Builder::new().sparse_revisions(true).spawn().unwrap();
     let (serving, address) = serve(Etcd::for_hub(hub)).await;
     publisher.publish_transactions([(10, [put("k")])]).unwrap();
     // As after a reconnect, the watch starts at a revision that the store skips.

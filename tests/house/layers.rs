@@ -35,7 +35,7 @@ pub(crate) const PACKAGES: &[(&str, Layers)] = &[
         &[
             "tokio async_std flume tower metrics watching work_queue guide",
             "source stream subscription",
-            "decoded latest mirror progress timed",
+            "committer decoded latest mirror progress timed",
             "receives",
             "backoff lock_file log_pause poll_budget thread_waker",
         ],

@@ -73,7 +73,7 @@ impl Options {
 
     /// The options of a database that is built on `kvwatch-log`.
     pub(crate) fn log(&self) -> kvwatch_log::Options {
-        let options = kvwatch_log::Options::new().engine(self.engine());
+        let options = kvwatch_log::Options::new().engine(self.engine().sparse_revisions(true));
         let options = options.retention(self.retention).values(self.values);
         options.prev_values(self.prev_values)
     }

@@ -230,7 +230,8 @@ impl<const IS_ASYNC: bool> Store for Plain<IS_ASYNC> {
     }
 
     fn start(&mut self, _: usize, options: &Options, _: &[Bookmark]) -> Hub {
-        let mut engine = options.engine().start_revision(self.revision());
+        let engine = options.engine().sparse_revisions(true);
+        let mut engine = engine.start_revision(self.revision());
         if self.rng.u8(..3) > 0 {
             note(format_args!("  with a replay source"));
             engine = engine.replay(self.store.clone());
@@ -295,8 +296,8 @@ impl<const IS_ASYNC: bool> Store for Plain<IS_ASYNC> {
         match (self.rng.bool(), IS_ASYNC) {
             (true, false) => _ = publisher.publish_transactions(stale).unwrap_err(),
             (true, true) => _ = block_on(publisher.publish_transactions_async(stale)).unwrap_err(),
-            (false, false) => _ = publisher.reserve().unwrap(),
-            (false, true) => drop(publisher.publish_async(put("cancelled"))),
+            (false, false) => publisher.reserve().unwrap().abort(),
+            (false, true) => drop(publisher.reserve_async()),
         }
     }
 

@@ -98,7 +98,7 @@ pub fn operations(input: &[u8]) {
         .choose(&[0, 1, 3, 8, 20, 10_000])
         .copied()
         .unwrap_or(8);
-    let mut model = Model::new(history);
+    let mut model = Model::new(history, false);
     let mut done = Vec::new();
     while let (false, Ok(op)) = (input.is_empty(), op(&mut input)) {
         done.push(op.clone());

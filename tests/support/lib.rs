@@ -128,7 +128,8 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use kvwatch::{
-    Builder, Change, Dispatcher, Event, Hub, LagReason, Lagged, Publisher, Revision, Watcher,
+    Builder, Change, Dispatcher, EndReason, Event, Hub, LagReason, Lagged, Publisher, Revision,
+    TryRecvError, Watcher,
 };
 
 pub use counting_waker::CountingWaker;
@@ -199,6 +200,35 @@ pub fn revisions(events: impl IntoIterator<Item = Event>) -> Vec<Revision> {
 #[must_use]
 pub fn ready_revisions(watcher: &mut Watcher) -> Vec<Revision> {
     revisions(watcher.try_iter().map(|item| item.expect("no lag")))
+}
+
+/// What a watcher has received, in short.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Received {
+    /// An event of this revision.
+    Event(Revision),
+    /// A lag from the first revision through the second.
+    Lag(Revision, Revision),
+    /// The watcher's end.
+    End(EndReason),
+}
+
+/// Receives everything that is ready.
+pub fn received(watcher: &mut Watcher) -> Vec<Received> {
+    let mut received = Vec::new();
+    loop {
+        match watcher.try_recv() {
+            Ok(event) => received.push(Received::Event(event.revision())),
+            Err(TryRecvError::Lagged(lag)) => {
+                received.push(Received::Lag(lag.first, lag.last));
+            }
+            Err(TryRecvError::Closed(reason)) => {
+                received.push(Received::End(reason));
+                return received;
+            }
+            Err(TryRecvError::Empty) => return received,
+        }
+    }
 }
 
 /// The limit of one wait. A wait that reaches it hangs, and its test fails.

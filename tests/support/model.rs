@@ -9,8 +9,8 @@ use std::collections::VecDeque;
 use std::task::{Context, Poll, Waker};
 
 use kvwatch::{
-    Builder, Change, Dispatcher, EndReason, Filter, Hub, Lagged, Overflow, Publisher, Revision,
-    TryRecvError, WatchError, WatchOptions, Watcher,
+    Builder, Change, Dispatcher, EndReason, Filter, Hub, Lagged, Overflow, Permit, Publisher,
+    Revision, TryRecvError, WatchError, WatchOptions, Watcher,
 };
 
 use self::history::ModelHistory;
@@ -41,6 +41,12 @@ pub enum Op {
     Lost(u64),
     /// Publish these changes as a jump of the store's state over this many revisions.
     Resync(u64, Vec<Change>),
+    /// Reserve a permit and drop it, as a cancelled write does.
+    DropPermit,
+    /// Reserve a permit and abort it.
+    AbortPermit,
+    /// Cancel a publish that the engine would number.
+    CancelPublish,
 }
 
 /// A publish that is cancelled right before the shutdown.
@@ -105,6 +111,9 @@ pub struct Model {
     lost: Vec<Revision>,
     /// The last revision, which may be lost.
     last: Revision,
+    is_sparse: bool,
+    /// Whether a permit was dropped since the last revision.
+    is_in_doubt: bool,
 }
 
 impl Model {
@@ -113,8 +122,9 @@ impl Model {
     /// # Panics
     /// If the builder refuses the options.
     #[must_use]
-    pub fn new(history: usize) -> Self {
-        let (publisher, hub, dispatcher) = Builder::new().history_events(history).build().unwrap();
+    pub fn new(history: usize, is_sparse: bool) -> Self {
+        let builder = Builder::new().history_events(history);
+        let (publisher, hub, dispatcher) = builder.sparse_revisions(is_sparse).build().unwrap();
         Self {
             publisher,
             hub,
@@ -125,6 +135,8 @@ impl Model {
             lags: 0,
             lost: Vec::new(),
             last: 0,
+            is_sparse,
+            is_in_doubt: false,
         }
     }
 
@@ -134,7 +146,7 @@ impl Model {
     /// The difference.
     pub fn step(&mut self, op: Op) -> Result<(), String> {
         match op {
-            Op::Publish(changes) => self.publish(vec![(self.last + 1, changes)], true),
+            Op::Publish(changes) => self.publish(vec![(self.next_assigned(), changes)], true),
             Op::PublishMany(entries) => {
                 let mut revision = self.last;
                 let numbered = entries.into_iter().map(|(gap, changes)| {
@@ -182,6 +194,22 @@ impl Model {
             }
             Op::Lost(count) => self.lose(count),
             Op::Resync(count, changes) => self.resync(count, changes),
+            Op::DropPermit => {
+                self.is_in_doubt = true;
+                self.publisher
+                    .reserve()
+                    .map(drop)
+                    .map_err(|e| e.to_string())
+            }
+            Op::AbortPermit => {
+                let permit = self.publisher.reserve();
+                permit.map(Permit::abort).map_err(|e| e.to_string())
+            }
+            Op::CancelPublish => {
+                drop(self.publisher.publish_async(put("a")));
+                self.expect_loss(self.next_assigned());
+                self.compare()
+            }
         }
     }
 
@@ -252,6 +280,11 @@ impl Model {
         entries: Vec<(Revision, Vec<Change>)>,
         single: bool,
     ) -> Result<(), String> {
+        let first = entries[0].0;
+        if first > self.last + 1 && (self.is_in_doubt || !self.is_sparse) {
+            self.expect_loss(first - 1);
+        }
+        self.is_in_doubt = false;
         for (revision, changes) in &entries {
             self.last = *revision;
             self.log.transactions.push((*revision, changes.clone()));
@@ -277,17 +310,30 @@ impl Model {
         self.compare()
     }
 
+    fn next_assigned(&self) -> Revision {
+        self.last + 1 + Revision::from(self.is_in_doubt)
+    }
+
     fn lose(&mut self, count: u64) -> Result<(), String> {
-        let first = self.last + 1;
-        self.last += count;
+        self.expect_loss(self.last + count);
         self.publisher.lost(self.last).map_err(|e| e.to_string())?;
-        self.history.lose(first, self.last);
-        self.lost.extend(first..=self.last);
-        self.fall_behind(self.last);
         self.compare()
     }
 
+    fn expect_loss(&mut self, upto: Revision) {
+        let first = self.last + 1;
+        self.last = upto;
+        self.is_in_doubt = false;
+        self.history.lose(first, upto);
+        self.lost.extend(first..=upto);
+        self.fall_behind(upto);
+    }
+
     fn resync(&mut self, count: u64, changes: Vec<Change>) -> Result<(), String> {
+        if self.is_in_doubt {
+            // Whether the two lags merge depends on when the first is dispatched. `doubt.rs` tests both in one call.
+            self.lose(1)?;
+        }
         let (first, revision) = (self.last + 1, self.last + count + 1);
         if count == 0 {
             return self.publish(vec![(revision, changes)], false);

@@ -73,8 +73,11 @@ pub struct Sink {
 
 impl Sink {
     /// Starts a source on this publisher's hub. It is stale until the first call of [`live`](Self::live).
+    ///
+    /// A source reports its own gaps, so the sink turns on [sparse revisions](crate::Builder::sparse_revisions) for
+    /// each of its publishers.
     pub fn new(mut publisher: Publisher) -> Self {
-        publisher.expect_store_revisions();
+        publisher.make_sparse();
         let mut sink = Self::without_publisher(publisher.hub());
         sink.publisher = Some(publisher);
         sink
@@ -183,7 +186,7 @@ impl Sink {
                 Ok(())
             }
             Update::Start(mut publisher) => {
-                publisher.expect_store_revisions();
+                publisher.make_sparse();
                 self.reset();
                 self.state().set(|state| &mut state.origin, None);
                 self.source.shared.set_hub(publisher.hub());

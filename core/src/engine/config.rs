@@ -21,6 +21,7 @@ pub(crate) struct Config {
     pub(crate) ingress_bytes: usize,
     pub(crate) max_watchers: usize,
     pub(crate) start_revision: Revision,
+    pub(crate) sparse_revisions: bool,
     pub(crate) epochs: Epochs,
     /// The keys that the publisher knows about.
     pub(crate) keys: Selector,
@@ -45,6 +46,7 @@ impl Default for Config {
             ingress_bytes: 8 * 1024 * 1024,
             max_watchers: usize::MAX,
             start_revision: 0,
+            sparse_revisions: false,
             epochs: Epochs::new(random_epoch()),
             keys: Selector::all(),
             inline_dispatch: true,

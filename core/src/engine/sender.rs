@@ -1,14 +1,14 @@
 //! The steps of a publish: reserve capacity, check the interest, send the message, and tell the scheduler.
 
 mod gaps;
+mod skips;
 
-use std::collections::BTreeSet;
 use std::mem;
-use std::ops::Range;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use self::skips::Skips;
 use crate::change::{Change, MAX_REVISION, Revision};
 use crate::end::EndReason;
 use crate::engine::Engine;
@@ -56,12 +56,7 @@ pub(crate) struct Sender {
     numbering: Numbering,
     /// Whether the replay source keeps two changes of a key in one transaction.
     keeps_every_change: bool,
-    /// Store revisions above `last` whose publish was refused or cancelled, or whose draft was dropped. A publish
-    /// that skips one of them reports a lag.
-    unpublished: BTreeSet<Revision>,
-    /// The highest revision whose publish was refused or cancelled. A store publishes after its commit, so it has
-    /// this revision. A draft that was dropped before its publish proves no commit, and does not count.
-    committed: Revision,
+    pub(crate) skips: Skips,
     /// A lower bound of the free capacity in the ingress. It stays valid because only this sender uses capacity.
     room: Capacity,
     scheduling: PublisherState,
@@ -78,8 +73,7 @@ impl Sender {
             last: engine.pipeline().revisions.claimed(),
             numbering: Numbering::Unknown,
             keeps_every_change: keeps_every_change.unwrap_or(true),
-            unpublished: BTreeSet::new(),
-            committed: 0,
+            skips: Skips::new(engine.pipeline().config.sparse_revisions),
             engine,
             room: Capacity::default(),
             scheduling: PublisherState::new(),
@@ -106,6 +100,13 @@ impl Sender {
         self.last
     }
 
+    /// The revision that the engine gives to the next transaction. It leaves one number out for the writes in doubt,
+    /// which the publish then reports as lost.
+    #[inline]
+    pub(crate) fn next_assigned(&self) -> Revision {
+        self.last + 1 + Revision::from(self.skips.is_in_doubt)
+    }
+
     /// Publishes one change.
     ///
     /// The instruction count limits the speed of publishing, so common steps are inlined and rare steps are not.
@@ -124,6 +125,9 @@ impl Sender {
             }
         };
         self.note_numbering(Numbering::EngineForChanges);
+        if self.skips.is_in_doubt {
+            self.report_skipped(revision);
+        }
         if !self.writers.is_empty() {
             self.attribute([revision]);
         }
@@ -206,9 +210,7 @@ impl Sender {
             };
         }
         let last = self.reserve_for(chunk, wait)?;
-        if !self.unpublished.is_empty() {
-            self.report_passed_over(chunk);
-        }
+        self.report_skipped_by(chunk, last);
         if !self.writers.is_empty() {
             self.attribute(chunk.revisions());
         }
@@ -239,7 +241,7 @@ impl Sender {
     }
 
     fn next(&self) -> Result<Revision, PublishErrorKind> {
-        let given = self.last + 1;
+        let given = self.next_assigned();
         if given > MAX_REVISION {
             let last = self.last;
             return Err(PublishErrorKind::Revision { given, last });
@@ -293,7 +295,7 @@ impl Sender {
 
     /// The reason with which a shutdown ends the watchers.
     pub(crate) fn shutdown_reason(&self) -> EndReason {
-        if self.committed > self.last {
+        if self.skips.is_in_doubt || self.skips.has_unpublished() {
             EndReason::Unpublished
         } else {
             EndReason::ShutDown
@@ -326,6 +328,7 @@ impl Sender {
     fn submitted(&mut self, last: Revision, events: usize, transactions: usize) {
         debug_assert!(self.last < last);
         self.last = last;
+        self.skips.is_in_doubt = false;
         let counters = &self.engine.pipeline().counters;
         counters.published_events.add_unshared(events);
         counters.published_transactions.add_unshared(transactions);
@@ -455,26 +458,43 @@ impl Sender {
 
 /// # Skipped revisions
 impl Sender {
-    /// Advances past revisions that will never be published. Records them as a gap if `had_events` is set, which means
-    /// that they had or may have had events. If an earlier revision is still in `unpublished`, the gap is always
-    /// recorded, and extends back to `self.last + 1`. A gap concerns every watcher, so the dispatcher is woken at once
-    /// instead of by the next wanted event.
-    fn pass_over(&mut self, mut revisions: Lagged, had_events: bool) {
-        let next = self.last + 1;
-        let skips_unpublished = self.has_unpublished(next..revisions.first);
-        if skips_unpublished {
-            revisions.first = next;
+    /// Reports the revisions that the chunk skips at its start. Call it right before sending the chunk, because it also
+    /// removes the revisions up to the chunk's `last` from the unpublished ones.
+    #[inline]
+    fn report_skipped_by(&mut self, chunk: &Chunk, last: Revision) {
+        let first = chunk.revisions().next().unwrap_or(last);
+        if first > self.last + 1 {
+            self.report_skipped(first);
         }
-        self.engine.pipeline().revisions.claim(revisions.last);
-        if had_events || skips_unpublished {
+        self.skips.forget_upto(last);
+    }
+
+    /// Reports the revisions between `self.last` and `first` as lost, if a commit may be among them.
+    #[inline(never)]
+    fn report_skipped(&mut self, first: Revision) {
+        if self.skips.may_hide_commit(self.last + 1..first) {
+            self.pass_over(self.gap_up_to(first - 1, false), true);
+        }
+    }
+
+    /// Advances past revisions that will never be published. Records them as a gap if `had_events` is set, which means
+    /// that they had or may have had events. If a commit may be missing before them, the gap is always recorded, and
+    /// extends back to `self.last + 1`. A gap concerns every watcher, so the dispatcher is woken at once instead of by
+    /// the next wanted event.
+    fn pass_over(&mut self, mut revisions: Lagged, had_events: bool) {
+        let skips_commit = self.skips.may_hide_commit(self.last + 1..revisions.first);
+        if skips_commit {
+            revisions.first = self.last + 1;
+        }
+        let last = revisions.last;
+        self.engine.pipeline().revisions.claim(last);
+        if had_events || skips_commit {
             self.engine.pipeline().ingress.record_gap(revisions);
         }
-        self.last = revisions.last;
-        self.engine
-            .pipeline()
-            .revisions
-            .mark_published(revisions.last);
-        self.forget_unpublished(revisions.last);
+        self.last = last;
+        self.skips.is_in_doubt = false;
+        self.engine.pipeline().revisions.mark_published(last);
+        self.skips.forget_upto(last);
         self.engine.scheduler.wake_dispatcher();
     }
 
@@ -486,27 +506,6 @@ impl Sender {
             reason: LagReason::Lost,
             heals,
         }
-    }
-
-    fn forget_unpublished(&mut self, upto: Revision) {
-        if !self.unpublished.is_empty() {
-            self.unpublished = self.unpublished.split_off(&(upto + 1));
-        }
-    }
-
-    fn has_unpublished(&self, revisions: Range<Revision>) -> bool {
-        self.unpublished.range(revisions).next().is_some()
-    }
-
-    /// Reports all revisions between `self.last` and the chunk as lost, if any of them is in `unpublished`. Call it
-    /// right before sending the chunk, because it also removes the chunk's own revisions from that set.
-    fn report_passed_over(&mut self, chunk: &Chunk) {
-        let next = chunk.revisions().next().unwrap_or(self.last + 1);
-        if self.has_unpublished(self.last + 1..next) {
-            self.pass_over(self.gap_up_to(next - 1, false), true);
-        }
-        let last = chunk.revisions().last().unwrap_or(self.last);
-        self.forget_unpublished(last);
     }
 }
 

@@ -35,7 +35,7 @@ impl Publisher {
     /// remaining events. Unless the dispatcher has a thread of its own, or inline dispatch is off, the calling thread
     /// dispatches, and the timeout does not interrupt it. Every later publish fails with [`Closed`](crate::PublishErrorKind::Closed).
     ///
-    /// After a cancelled or refused publish, watchers may end with [`EndReason::Unpublished`]. The call succeeds then too.
+    /// After a cancelled or refused publish, or a dropped permit or draft, watchers may end with [`EndReason::Unpublished`]. The call succeeds then too.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, EndReason, RecvError};

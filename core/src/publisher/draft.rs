@@ -18,7 +18,7 @@ use crate::sync::trace::emit;
 ///
 /// ```
 /// # use kvwatch_core::Builder;
-/// # let (mut publisher, hub) = Builder::new().spawn()?;
+/// # let (mut publisher, hub) = Builder::new().start_revision(40).spawn()?;
 /// # let mut watcher = hub.watch("b")?;
 /// let log = String::from("a=1 b=2");
 /// let mut draft = publisher.draft();
@@ -32,13 +32,12 @@ use crate::sync::trace::emit;
 /// ```
 ///
 /// **End each transaction with [`publish`](Self::publish) or [`rollback`](Self::rollback).** Dropping a draft discards its unpublished changes, and logs a warning.
-/// The store may have committed the revisions from `at`, so a later publish that [skips them](Publisher::publish_transactions) causes a lag or fails.
+/// The store may have committed them, so the write is in doubt, as after [a dropped permit](super::Permit#a-dropped-permit).
 /// A leaked draft reports nothing.
 #[must_use = "a draft publishes nothing until you call `publish`"]
 pub struct Draft<'a> {
     publisher: &'a mut Publisher,
-    /// The store's revision for the next change. `None` if the engine assigns the revision. The engine never skips a
-    /// revision.
+    /// The store's revision for the next change. `None` if the engine assigns the revision.
     current: Option<Revision>,
     /// The revision of the last transaction that began with a change instead of a call of `at`.
     unnamed: Option<Revision>,
@@ -78,8 +77,8 @@ impl Publisher {
 }
 
 impl Draft<'_> {
-    /// Begins a transaction under the store's own revision. Revisions must increase and may skip numbers, and a
-    /// transaction may stay empty.
+    /// Begins a transaction under the store's own revision. Revisions follow the rules of
+    /// [`Publisher::publish_transactions`], and a transaction may stay empty.
     #[inline]
     pub fn at(&mut self, revision: Revision) -> &mut Self {
         self.is_ordered &= self.publisher.drafted.last_revision() < Some(revision);
@@ -110,7 +109,9 @@ impl Draft<'_> {
     /// ```
     #[inline]
     pub fn push(&mut self, key: &[u8], value: Option<&[u8]>, prev: PrevValue<&[u8]>) -> &mut Self {
-        let revision = self.current.unwrap_or(self.publisher.revision() + 1);
+        let revision = self
+            .current
+            .unwrap_or(self.publisher.sender.next_assigned());
         if self.publisher.drafted.last_revision() != Some(revision) {
             self.publisher.drafted.begin(revision);
             self.unnamed = Some(revision);
@@ -178,7 +179,7 @@ impl Draft<'_> {
     /// further changes. An empty draft publishes nothing, and uses no revision.
     ///
     /// It waits for capacity like [`Publisher::publish`], unless you have [reserved](Publisher::try_reserve) some
-    /// and dropped the permit.
+    /// and [aborted](super::Permit::abort) the permit.
     ///
     /// # Errors
     /// As [`Publisher::publish_transactions`]. Nothing is published, and the transactions move into the error.
@@ -190,12 +191,12 @@ impl Draft<'_> {
     /// The async version of [`publish`](Self::publish).
     ///
     /// Cancel safe: if the future is dropped before it completes, nothing is published, and the draft keeps its changes.
-    /// Unless you retry or roll them back, a shutdown then ends the watchers with [`Unpublished`](crate::EndReason::Unpublished).
+    /// If you neither retry nor roll them back, dropping the draft counts as [a cancelled publish](Publisher#publishing-from-async-tasks).
     ///
     /// ```
     /// # use kvwatch_core::Builder;
     /// # futures::executor::block_on(async {
-    /// # let (mut publisher, _hub) = Builder::new().spawn()?;
+    /// # let (mut publisher, _hub) = Builder::new().start_revision(6).spawn()?;
     /// assert_eq!(publisher.draft().at(7).put("a", "1").publish_async().await?, 7);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// # }).unwrap();
@@ -238,12 +239,12 @@ impl Draft<'_> {
         } = &mut *self.publisher;
         if self.current.is_some() {
             for revision in drafted.revisions() {
-                if revision <= self.committed {
-                    sender.note_committed([revision]);
-                } else {
-                    sender.note_in_doubt(revision);
-                }
+                sender.note_unpublished(revision, revision <= self.committed);
             }
+        } else if self.committed > 0 {
+            sender.lose_unnumbered();
+        } else {
+            sender.skips.is_in_doubt = true;
         }
         let changes = drafted.records.len();
         drafted.clear();

@@ -1,5 +1,6 @@
 //! Lost revisions, resyncs and resets.
 
+use std::mem;
 use std::time::Duration;
 
 use super::Publisher;
@@ -15,7 +16,10 @@ use crate::selector::Selector;
 /// # Reporting gaps, snapshots and restores
 impl Publisher {
     /// Reports every unpublished revision up to `upto` as lost. Watchers get a
-    /// [`Lagged`](crate::Lagged) in their place. Never waits, and does nothing if `upto` was published.
+    /// [`Lagged`](crate::Lagged) in their place. Never waits, and causes no lag if `upto` was published.
+    ///
+    /// Pass the store's last revision, and call this only while no commit is running: it ends the doubt about
+    /// every [dropped permit](super::Permit#a-dropped-permit) or draft.
     ///
     /// A later watch that starts at the first lost revision also gets the lag. A watch that starts
     /// inside the lost range is refused as compacted, or gets the rest of the lag if the loss has not
@@ -49,10 +53,12 @@ impl Publisher {
         lost.map_err(|kind| PublishError::new(kind, upto))
     }
 
-    /// Declares before the first publish that the store chooses the revisions, so that mirrors trust its reads.
+    /// Turns on [`sparse_revisions`](crate::Builder::sparse_revisions), for a source or a log that reports its own
+    /// gaps. Returns whether they were on already. Such a store chooses its revisions, so mirrors trust its reads.
     #[doc(hidden)]
-    pub fn expect_store_revisions(&mut self) {
+    pub fn make_sparse(&mut self) -> bool {
         self.sender.note_numbering(Numbering::Store);
+        mem::replace(&mut self.sender.skips.is_sparse, true)
     }
 
     /// Publishes a transaction whose changes to `lost_keys` are unknown. Watchers of any such key get a lag in its
@@ -90,9 +96,8 @@ impl Publisher {
     /// If `revision` is the next revision, there is no gap, and the difference is an ordinary
     /// transaction.
     ///
-    /// If the publish of earlier revisions was refused or cancelled, they are first reported as
-    /// [lost](Self::lost), because a difference computed from the store's own state does not contain
-    /// them.
+    /// If an earlier publish was refused or cancelled, or a write is in doubt, that write is first reported as
+    /// [lost](Self::lost), because a difference computed from the store's own state does not contain it.
     ///
     /// The [`Replay`](crate::Replay) source is not consulted while the history holds the jump. After
     /// that, its [`oldest`](crate::Replay::oldest) must be above `revision`, unless it has every

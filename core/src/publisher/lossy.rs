@@ -88,7 +88,7 @@ impl Publisher {
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, Lossy};
-    /// # let (mut publisher, _hub) = Builder::new().spawn()?;
+    /// # let (mut publisher, _hub) = Builder::new().start_revision(6).spawn()?;
     /// let outcome = publisher.publish_transactions_lossy([(7, [Change::put("a", "1")])])?;
     /// assert_eq!(outcome, Lossy::Queued(7));
     /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -121,7 +121,8 @@ impl Publisher {
             Ok(revision) => return Ok(Lossy::Queued(revision)),
             Err(refused) => refused,
         };
-        let (first, last, events, transactions) = measure(refused.input(), self.sender.last() + 1);
+        let (first, last, events, transactions) =
+            measure(refused.input(), self.sender.next_assigned());
         let gap = Lagged {
             first,
             last,

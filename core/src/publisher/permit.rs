@@ -1,8 +1,8 @@
 //! Reserved capacity for one message.
 
 use std::error::Error;
-use std::fmt;
 use std::time::Duration;
+use std::{fmt, mem};
 
 use super::Publisher;
 use crate::change::{Change, Revision};
@@ -13,8 +13,7 @@ use crate::error::{Entries, PublishError};
 /// Reserved capacity for one message in the ingress, returned by [`Publisher::reserve`] and its
 /// variants. Each method publishes immediately and consumes the permit.
 ///
-/// Reserve first if you must not give up the changes until they can be published, or if they are
-/// expensive to build. Dropping an unused permit leaves the capacity free.
+/// Reserve, commit, and then publish through the permit. If you commit nothing, call [`abort`](Self::abort).
 ///
 /// ```
 /// # use kvwatch_core as kvwatch;
@@ -27,17 +26,59 @@ use crate::error::{Entries, PublishError};
 /// assert_eq!(revision, 1);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
+///
+/// # A dropped permit
+///
+/// A cancellation, a panic or a `?` can drop a permit after the store has committed, so its write is *in doubt*:
+///
+/// | next comes | watchers get |
+/// | --- | --- |
+/// | a publish that the engine numbers | a lag, which uses up a revision |
+/// | a publish of the store's own revision | a lag if it skips a number, even with sparse revisions |
+/// | [`Publisher::lost`] with the store's last revision | a lag if that revision is unpublished |
+/// | a shutdown | the end [`EndReason::Unpublished`] |
+// It has no `Drop`, which would extend its borrow: a store could then not call `lost` after a failed commit.
 #[derive(Debug)]
-#[must_use = "a permit that is not used publishes nothing"]
+#[must_use = "a dropped permit can cause a lag: publish through it, or call `abort`"]
 pub struct Permit<'a> {
     publisher: &'a mut Publisher,
     wait: WaitPolicy,
+    /// Whether an earlier write was in doubt when this one began.
+    was_in_doubt: bool,
 }
 
 impl<'a> Permit<'a> {
     /// `wait` must not block, so that a publish through the permit fails if the capacity is missing.
     pub(super) fn new(publisher: &'a mut Publisher, wait: WaitPolicy) -> Self {
-        Self { publisher, wait }
+        let was_in_doubt = mem::replace(&mut publisher.sender.skips.is_in_doubt, true);
+        Self {
+            publisher,
+            wait,
+            was_in_doubt,
+        }
+    }
+
+    /// Ends the doubt about this write, and leaves any earlier write in doubt.
+    #[inline]
+    fn settle(self) -> (&'a mut Publisher, WaitPolicy) {
+        self.publisher.sender.skips.is_in_doubt = self.was_in_doubt;
+        (self.publisher, self.wait)
+    }
+
+    /// Declares that the store has committed nothing under this permit. Watchers notice nothing, and the capacity
+    /// stays free for the next publish.
+    ///
+    /// ```
+    /// # use kvwatch_core::{Builder, Change};
+    /// # let (mut publisher, hub) = Builder::new().spawn()?;
+    /// let permit = publisher.reserve()?;
+    /// // A compare-and-swap finds another value, and writes nothing.
+    /// permit.abort();
+    /// assert_eq!(publisher.publish(Change::put("a", "1"))?, 1);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn abort(self) {
+        self.settle();
     }
 
     /// Publishes one change as a transaction of its own, without waiting.
@@ -45,7 +86,8 @@ impl<'a> Permit<'a> {
     /// # Errors
     /// As [`Publisher::publish`]: the engine may have stopped since the permit was issued.
     pub fn publish(self, change: Change) -> Result<Revision, PublishError<Change>> {
-        self.publisher.sender.publish_one(change, self.wait)
+        let (publisher, wait) = self.settle();
+        publisher.sender.publish_one(change, wait)
     }
 
     /// Publishes these changes as one transaction, without waiting.
@@ -56,7 +98,8 @@ impl<'a> Permit<'a> {
         self,
         changes: impl IntoIterator<Item = Change>,
     ) -> Result<Revision, PublishError<Vec<Change>>> {
-        self.publisher.publish_changes(changes, self.wait)
+        let (publisher, wait) = self.settle();
+        publisher.publish_changes(changes, wait)
     }
 
     /// Publishes several transactions under store-assigned revisions, without waiting.
@@ -67,7 +110,8 @@ impl<'a> Permit<'a> {
         self,
         entries: impl IntoIterator<Item = (Revision, C)>,
     ) -> Result<Revision, PublishError<Entries>> {
-        self.publisher.publish_entries(entries, self.wait)
+        let (publisher, wait) = self.settle();
+        publisher.publish_entries(entries, wait)
     }
 
     /// Publishes a jump in the store's state, without waiting.
@@ -79,8 +123,8 @@ impl<'a> Permit<'a> {
         revision: Revision,
         changes: impl IntoIterator<Item = Change>,
     ) -> Result<Revision, PublishError<Vec<Change>>> {
-        self.publisher
-            .resync_within(revision, changes, WaitPolicy::Try)
+        let (publisher, _) = self.settle();
+        publisher.resync_within(revision, changes, WaitPolicy::Try)
     }
 }
 

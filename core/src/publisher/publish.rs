@@ -1,5 +1,6 @@
 //! Publishing changes and transactions.
 
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -112,9 +113,11 @@ impl Publisher {
 
     /// Publishes several transactions under store-assigned revisions, and returns the last revision. You number
     /// each transaction here, whereas [`publish_transaction`](Self::publish_transaction) lets the engine assign
-    /// the revision. Revisions must increase and may skip numbers, and a transaction may be empty. The call
-    /// counts as one message in the ingress, but watchers see separate transactions. Waits for capacity like
-    /// [`publish`](Self::publish).
+    /// the revision. Revisions must increase, and a transaction may be empty. The call counts as one message in
+    /// the ingress, but watchers see separate transactions. Waits for capacity like [`publish`](Self::publish).
+    ///
+    /// If the first revision is above the next one, watchers get a lag for the numbers between, unless revisions
+    /// are [sparse](crate::Builder::sparse_revisions). The further revisions of the call may skip numbers.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -135,8 +138,8 @@ impl Publisher {
     /// of them falls between two of its own revisions.
     ///
     /// # Panics
-    /// If `entries` panics. The revisions that it has yielded then count as refused. The engine knows no others:
-    /// report them as [lost](Self::lost) if you catch the panic and skip them.
+    /// If `entries` panics. The revisions that it has yielded then count as refused, and the write is
+    /// [in doubt](super::Permit#a-dropped-permit).
     pub fn publish_transactions<C: IntoIterator<Item = Change>>(
         &mut self,
         entries: impl IntoIterator<Item = (Revision, C)>,
@@ -216,8 +219,11 @@ impl Publisher {
         changes: impl IntoIterator<Item = Change>,
         wait: WaitPolicy,
     ) -> Result<Revision, PublishError<Vec<Change>>> {
-        let next = self.sender.last() + 1;
+        let next = self.sender.next_assigned();
+        // If the iterator panics, the write stays in doubt.
+        let was_in_doubt = mem::replace(&mut self.sender.skips.is_in_doubt, true);
         let chunk = self.sender.empty_chunk().collect([(next, changes)]);
+        self.sender.skips.is_in_doubt = was_in_doubt;
         let published = self.sender.publish_chunk(chunk, wait);
         published.map_err(|refused| refused.map(Chunk::into_changes))
     }

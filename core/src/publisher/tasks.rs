@@ -22,19 +22,17 @@ use crate::sync::unwind::catch_panic;
 /// A task that waits between its publishes rarely yields. The engine recognizes it by the watchers that have run
 /// meanwhile, or, with the feature `tokio`, by its worker. In doubt it yields.
 ///
-/// **A store should [reserve](Self::reserve_async), commit, and then publish through the permit. If the commit awaits, run
-/// all three in a task that nothing cancels.** A caller that is cancelled during the commit never publishes it, and no watcher
-/// learns of the loss. [In async code](https://github.com/kvwatch/kvwatch/blob/main/docs/library/writers.md#in-async-code)
-/// has the program.
+/// A store should [reserve](Self::reserve_async), commit, and then publish through the [`Permit`]. If the commit awaits,
+/// use a [`Committer`](https://docs.rs/kvwatch/latest/kvwatch/struct.Committer.html).
 ///
 /// A publish takes effect in the final poll of its future. Dropping the future earlier, as `select!` does, publishes nothing
-/// and drops the changes. If the engine numbers the revisions, no watcher learns of that loss either. If the store numbers them, a
-/// publish that skips them reports them as [lost](Self::lost), and a shutdown ends the watchers with [`EndReason::Unpublished`].
+/// and drops the changes. If the engine numbers the revisions, watchers get a lag at once. If the store numbers them, it may
+/// retry. A publish that skips them reports them as [lost](Self::lost), and a shutdown ends the watchers with [`EndReason::Unpublished`].
 impl Publisher {
     /// Waits for capacity for one message. Publishing through the [`Permit`] then does not wait.
     ///
-    /// Cancel safe: neither a dropped future nor an unused permit uses capacity. A dropped permit reports nothing to
-    /// watchers, so a commit that awaits needs [a task that nothing cancels](Self#publishing-from-async-tasks).
+    /// Cancel safe: neither a dropped future nor an unused permit uses capacity. A dropped future reports nothing to
+    /// watchers, but [a dropped permit](Permit#a-dropped-permit) leaves its write in doubt.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -66,7 +64,8 @@ impl Publisher {
 
     /// The async version of [`publish`](Self::publish).
     ///
-    /// If the future is dropped before it completes, nothing is published and the change is dropped.
+    /// If the future is dropped before it completes, watchers get a lag in place of the change. To wait for capacity in
+    /// a `select!`, call [`reserve_async`](Self::reserve_async) there.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -81,26 +80,34 @@ impl Publisher {
     ///
     /// # Errors
     /// As [`publish`](Self::publish). The error returns the change.
-    pub async fn publish_async(
+    pub fn publish_async(
         &mut self,
         change: Change,
-    ) -> Result<Revision, PublishError<Change>> {
-        let _ = self.room().await;
-        self.sender.publish_one(change, WaitPolicy::Awaited)
+    ) -> impl Future<Output = Result<Revision, PublishError<Change>>> {
+        let mut unnumbered = Unnumbered::new(self);
+        async move {
+            let _ = unnumbered.publisher.room().await;
+            let publisher = unnumbered.take();
+            publisher.sender.publish_one(change, WaitPolicy::Awaited)
+        }
     }
 
     /// The async version of [`publish_transaction`](Self::publish_transaction).
     ///
-    /// If the future is dropped before it completes, nothing is published and the changes are dropped.
+    /// If the future is dropped before it completes, watchers get a lag in place of the changes.
     ///
     /// # Errors
     /// As [`publish_transaction`](Self::publish_transaction). The error returns the changes.
-    pub async fn publish_transaction_async(
+    pub fn publish_transaction_async(
         &mut self,
         changes: impl IntoIterator<Item = Change>,
-    ) -> Result<Revision, PublishError<Vec<Change>>> {
-        let _ = self.room().await;
-        self.publish_changes(changes, WaitPolicy::Awaited)
+    ) -> impl Future<Output = Result<Revision, PublishError<Vec<Change>>>> {
+        let mut unnumbered = Unnumbered::new(self);
+        async move {
+            let _ = unnumbered.publisher.room().await;
+            let publisher = unnumbered.take();
+            publisher.publish_changes(changes, WaitPolicy::Awaited)
+        }
     }
 
     /// The async version of [`publish_transactions`](Self::publish_transactions).
@@ -111,7 +118,7 @@ impl Publisher {
     /// ```
     /// # use kvwatch_core::{Builder, Change};
     /// # futures::executor::block_on(async {
-    /// # let (mut publisher, _hub) = Builder::new().spawn()?;
+    /// # let (mut publisher, _hub) = Builder::new().start_revision(6).spawn()?;
     /// let entries = [(7, vec![Change::put("a", "1")]), (9, vec![Change::delete("a")])];
     /// assert_eq!(publisher.publish_transactions_async(entries).await?, 9);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -210,6 +217,39 @@ impl Publisher {
                 Err(WaitError::Closed { reason: end, .. }) if end == reason => Ok(()),
                 other => other,
             }
+        }
+    }
+}
+
+/// A commit that waits for capacity, and has no revision yet. Dropping it before the publish reports it as lost.
+///
+/// It is created before the future, because `select!` may drop a future before its first poll.
+struct Unnumbered<'a> {
+    publisher: &'a mut Publisher,
+    is_taken: bool,
+}
+
+impl<'a> Unnumbered<'a> {
+    fn new(publisher: &'a mut Publisher) -> Self {
+        Self {
+            publisher,
+            is_taken: false,
+        }
+    }
+
+    /// Takes the publisher. The caller must publish at once, because the drop no longer reports a loss.
+    #[inline]
+    fn take(&mut self) -> &mut Publisher {
+        self.is_taken = true;
+        self.publisher
+    }
+}
+
+impl Drop for Unnumbered<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        if !self.is_taken {
+            self.publisher.sender.lose_unnumbered();
         }
     }
 }

@@ -112,6 +112,7 @@ impl<D: LogDatabase> Core<D> {
                 found: publishing.found,
                 must_sync: is_durable && (is_behind || !publishing.unsynced.is_empty()),
                 is_replicated: self.is_replicated,
+                is_sparse: publishing.is_sparse,
                 restored_to: publishing.restored_to,
                 trimmed: trimmed.unwrap_or_default(),
             };

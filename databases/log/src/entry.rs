@@ -1,5 +1,6 @@
 //! The records of a commit that is under way, and their revisions.
 
+use std::mem;
 use std::panic::AssertUnwindSafe;
 
 use kvwatch::{Bookmark, MAX_REVISION, Revision};
@@ -25,6 +26,8 @@ pub(crate) struct Start {
     /// Whether earlier commits wait for the sync of this one.
     pub(crate) must_sync: bool,
     pub(crate) is_replicated: bool,
+    /// Whether the caller skips revisions on purpose.
+    pub(crate) is_sparse: bool,
     /// Where the epoch ends, if a restore has undone revisions that this commit may use again.
     pub(crate) restored_to: Option<Bookmark>,
     /// The old records that this commit removes, each with the number of its parts.
@@ -43,6 +46,8 @@ pub(crate) struct Draft {
     /// The changes of the caller's revision 0, which become no events.
     zero: Option<Transaction>,
     records: Vec<(Span, Transaction)>,
+    /// Whether the caller has called [`Entry::at`] in this commit.
+    has_begun: bool,
 }
 
 impl Draft {
@@ -55,6 +60,7 @@ impl Draft {
             changes: Transaction::with(keeps),
             zero: None,
             records: Vec::new(),
+            has_begun: false,
         }
     }
 
@@ -92,6 +98,16 @@ impl Draft {
             return Err(CommitError::Revision { given, last });
         }
         Ok(true)
+    }
+
+    /// Records the revisions between the log's end and `next` as a snapshot.
+    fn record_skip(&mut self, next: Revision) {
+        tracing::warn!(
+            last = self.end(),
+            next,
+            "a commit has skipped revisions, so watchers get a lag. Call `Entry::at` for every entry and `Entry::snapshot` for a snapshot, or set `Builder::sparse_revisions`"
+        );
+        self.push(next - 1, Form::Snapshot, Transaction::with(self.keeps));
     }
 
     /// Moves the open transaction into a record.
@@ -193,7 +209,11 @@ impl<'a> Entry<'a> {
     }
 
     /// Begins a transaction under the caller's revision, such as the index of a Raft entry. One commit can hold
-    /// many. Revisions must increase, and may skip. A transaction without changes still advances the revision.
+    /// many. Revisions must increase. A transaction without changes still advances the revision.
+    ///
+    /// If a commit's first call skips numbers, the store may have installed a snapshot, so the log records a
+    /// [`snapshot`](Self::snapshot) up to there. A store that skips numbers on purpose passes a builder with
+    /// [`sparse_revisions`](kvwatch::Builder::sparse_revisions) to [`Options::engine`](crate::Options::engine).
     ///
     /// Returns `None` for an entry that is applied again because the log already had it when it
     /// was opened, or got it from a commit that reported an error. Such an entry gets no second record.
@@ -207,7 +227,7 @@ impl<'a> Entry<'a> {
     /// # use kvwatch::PrevValue;
     /// # use kvwatch_log::{CommitError, Entry};
     /// # fn commit(mut entry: Entry<'_>) -> Result<(), CommitError<std::io::Error>> {
-    /// for (index, key, value) in [(7, "host", "a"), (9, "port", "80")] {
+    /// for (index, key, value) in [(7, "host", "a"), (8, "port", "80")] {
     ///     if let Some(changes) = entry.at(index)? {
     ///         changes.push(key.as_bytes(), Some(value.as_bytes()), PrevValue::Unavailable)?;
     ///     }
@@ -224,11 +244,15 @@ impl<'a> Entry<'a> {
     ) -> Result<Option<&mut Transaction>, CommitError<E>> {
         let draft = &mut *self.0.0;
         let is_new = draft.is_new(revision)?;
+        let is_first = !mem::replace(&mut draft.has_begun, true);
         if revision == 0 && !draft.has_given() {
             return Ok(Some(draft.zero.insert(Transaction::with(draft.keeps))));
         }
         if !is_new {
             return Ok(None);
+        }
+        if is_first && revision > draft.end() + 1 && !draft.start.is_sparse {
+            draft.record_skip(revision);
         }
         // Only the last empty transaction needs to be stored.
         if !draft.changes.is_empty() {
@@ -242,7 +266,7 @@ impl<'a> Entry<'a> {
     /// get a lag up to there, and mirrors read the store again. Returns `false` for revision 0, and where
     /// [`at`](Self::at) returns `None`. For a snapshot that holds only entry 0, call `at(0)` instead.
     ///
-    /// Also call this first if the store has applied entries before it had a log. Otherwise they count as empty.
+    /// Also call this first if the store has applied entries before it had a log.
     ///
     /// # Errors
     /// As [`at`](Self::at).

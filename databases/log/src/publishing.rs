@@ -39,6 +39,8 @@ pub(crate) struct Publishing {
     /// `None` once another process has restored the database, or the log stays unreadable.
     publisher: Option<Publisher>,
     needs_values: bool,
+    /// Whether the log's builder has declared sparse revisions.
+    pub(crate) is_sparse: bool,
     /// The newest record that this process has written or read.
     pub(crate) seen: Last,
     /// Whether the log still ends with `seen`: no other process writes, and the last commit has succeeded.
@@ -60,15 +62,18 @@ pub(crate) struct Publishing {
 
 impl Publishing {
     pub(crate) fn new(
-        publisher: Publisher,
+        mut publisher: Publisher,
         epochs: Vec<Bookmark>,
         seen: Last,
         unsynced: Unsynced,
         needs_values: bool,
     ) -> Self {
+        // The records name their own gaps, and the numbers that a stored record skips were empty.
+        let is_sparse = publisher.make_sparse();
         Self {
             publisher: Some(publisher),
             needs_values,
+            is_sparse,
             seen,
             knows_last: false,
             found: seen.revision,

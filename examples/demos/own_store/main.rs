@@ -34,11 +34,9 @@ impl Store {
     pub(crate) fn write(&self, writes: &[(&str, Option<&str>)]) -> Result<Revision> {
         // This lock orders the commits. Hold it until the publish returns.
         let mut publisher = self.publisher.lock().unwrap();
-        drop(publisher.reserve()?); // Fails after `close`, while nothing is committed yet.
+        publisher.reserve()?.abort(); // Fails after `close`, while nothing is committed yet.
         let transaction = self.database.begin_write()?;
-        let stored = last_revision(&transaction.open_table(REVISION)?)?;
-        // The publisher is ahead if it has reported a commit that the store turns out to lack.
-        let revision = stored.max(publisher.revision()) + 1;
+        let revision = last_revision(&transaction.open_table(REVISION)?)? + 1;
         transaction.open_table(REVISION)?.insert((), revision)?;
 
         let mut draft = publisher.draft();
@@ -55,10 +53,13 @@ impl Store {
         Ok(draft.publish()?)
     }
 
-    /// A write that failed may have committed. If it has, or if the store cannot tell, watchers get a lag.
+    /// A write that failed may have committed. If it has, watchers get a lag now. If the store cannot tell, the
+    /// dropped draft leaves the write in doubt, and the next publish or the shutdown reports it.
     pub(crate) fn report_unpublished(&self, publisher: &mut Publisher) -> Result<()> {
-        let last = self.revision().unwrap_or(publisher.revision() + 1);
-        Ok(publisher.lost(last)?) // Does nothing if that revision is published.
+        if let Ok(last) = self.revision() {
+            publisher.lost(last)?; // No lag if that revision is published.
+        }
+        Ok(())
     }
 
     fn revision(&self) -> Result<Revision> {

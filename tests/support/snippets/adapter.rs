@@ -30,7 +30,7 @@ impl Watches {
         Ok((Self { publisher, expired }, hub))
     }
 
-    /// Runs `commit`, which applies entries to the store, and publishes them. Never cancel this call.
+    /// Runs `commit`, which applies entries to the store, and publishes them.
     async fn apply(&mut self, commit: impl Future<Output = Result<Chunk>>) -> Result<()> {
         let published = self.publisher.revision();
         // Reserve first, so that nothing awaits after the commit.
@@ -42,6 +42,8 @@ impl Watches {
             // The deletes come first, because the entry may write an expired key again.
             changes.splice(..0, self.expired.drain(..));
             permit.publish_transactions(chunk)?;
+        } else {
+            permit.abort();
         }
         Ok(())
     }

@@ -4,6 +4,7 @@ use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
+use super::skips::Skips;
 use super::{Sender, WaitPolicy};
 use crate::change::{Change, MAX_REVISION, Revision};
 use crate::engine::chunk::Chunk;
@@ -37,10 +38,12 @@ impl Sender {
         Ok(revisions.last)
     }
 
-    /// Reports the revisions after the last published revision, through `upto`, as lost.
+    /// Reports the revisions after the last published revision, through `upto`, as lost. The store has no later
+    /// commit, except those that it has tried to publish, so no write stays in doubt.
     pub(crate) fn lose(&mut self, upto: Revision) -> Result<(), PublishErrorKind> {
         let last = self.last;
         if upto <= last {
+            self.skips.end_doubt();
             return Ok(());
         }
         if upto > MAX_REVISION {
@@ -50,7 +53,16 @@ impl Sender {
             return Err(PublishErrorKind::Closed(reason));
         }
         self.pass_over(self.gap_up_to(upto, false), true);
+        self.skips.end_doubt();
         Ok(())
+    }
+
+    /// Reports a commit that the engine has not numbered yet as lost.
+    #[cold]
+    pub(crate) fn lose_unnumbered(&mut self) {
+        self.note_numbering(Numbering::EngineForChanges);
+        // A stopped engine has nobody to tell.
+        let _ = self.lose(self.next_assigned());
     }
 
     /// Publishes the only entry of a chunk as the difference between the store's states before and after a jump.
@@ -75,7 +87,9 @@ impl Sender {
             }
         };
         let skipped = self.last + 1..revision;
-        if let Some(&lost) = self.unpublished.range(skipped).next_back() {
+        let in_doubt = self.skips.is_in_doubt.then_some(skipped.start);
+        let unpublished = self.skips.unpublished_in(skipped).next_back();
+        if let Some(lost) = unpublished.or(in_doubt) {
             // The store may have applied the unpublished changes before the jump, so the difference may lack them.
             self.pass_over(self.gap_up_to(lost, false), true);
             return self.resync(chunk, wait);
@@ -91,7 +105,7 @@ impl Sender {
     ) -> Result<Revision, PublishErrorKind> {
         let reserved = self.reserve_for(&chunk, WaitPolicy::Block);
         let revision = reserved.inspect_err(|_| self.note_committed(chunk.revisions()))?;
-        self.report_passed_over(&chunk);
+        self.report_skipped_by(&chunk, revision);
         let empty = Lagged {
             first: revision,
             ..self.gap_up_to(revision - 1, true)
@@ -112,7 +126,7 @@ impl Sender {
         let closed = ingress.send_resync(gap, lost_keys, &mut chunk.records);
         self.take_room(closed);
         self.submitted(revision, events, 1);
-        self.forget_unpublished(revision);
+        self.skips.forget_upto(revision);
         self.schedule(true, events, true, WaitPolicy::Block);
         chunk.clear();
         self.spare = chunk;
@@ -145,7 +159,7 @@ impl Sender {
     }
 
     /// Collects entries that have the store's revisions. If the iterator panics, the revisions collected so far count
-    /// as unpublished, because the store may catch the panic and continue.
+    /// as unpublished and the write is in doubt, because the store may catch the panic and continue.
     pub(crate) fn collect<C: IntoIterator<Item = Change>>(
         &mut self,
         entries: impl IntoIterator<Item = (Revision, C)>,
@@ -153,6 +167,7 @@ impl Sender {
         let mut chunk = self.empty_chunk();
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| chunk.extend(entries))) {
             self.note_committed(chunk.revisions());
+            self.skips.is_in_doubt = true;
             resume_unwind(panic);
         }
         chunk
@@ -161,37 +176,32 @@ impl Sender {
     /// Notes committed revisions whose publish was refused or cancelled.
     pub(crate) fn note_committed(&mut self, revisions: impl IntoIterator<Item = Revision>) {
         for revision in revisions {
-            if self.note_in_doubt(revision) {
-                self.committed = self.committed.max(revision);
-            }
+            self.note_unpublished(revision, true);
         }
     }
 
-    /// Notes an unpublished revision that the store may have committed. Returns `false` if it cannot be published anyway.
-    pub(crate) fn note_in_doubt(&mut self, revision: Revision) -> bool {
-        let is_publishable =
-            self.stopped().is_none() && (self.last + 1..=MAX_REVISION).contains(&revision);
-        if is_publishable {
-            self.unpublished.insert(revision);
+    /// Notes an unpublished revision that the store has committed, or may have, unless it cannot be published anyway.
+    pub(crate) fn note_unpublished(&mut self, revision: Revision, is_committed: bool) {
+        if self.stopped().is_none() && (self.last + 1..=MAX_REVISION).contains(&revision) {
+            self.skips.note(revision, is_committed);
         }
-        is_publishable
     }
 
     /// Lets a shutdown end normally, although the store has unpublished commits.
     pub(crate) fn forget_commits(&mut self) {
-        self.committed = 0;
+        self.skips = Skips::new(self.skips.is_sparse);
     }
 
-    /// Fails if the chunk skips a revision in `unpublished` between two of its own revisions.
+    /// Fails if the chunk skips an unpublished revision between two of its own revisions.
     fn check_passed_over(&self, chunk: &Chunk) -> Result<(), PublishErrorKind> {
-        if self.unpublished.is_empty() {
+        if !self.skips.has_unpublished() {
             return Ok(());
         }
         let last = chunk.check(self.last, self.keeps_every_change)?;
         let first = chunk.revisions().next().unwrap_or(last);
-        let mut within = self.unpublished.range(first..last);
-        match within.find(|revision| !chunk.contains(**revision)) {
-            Some(&revision) => Err(PublishErrorKind::PassedOver { revision }),
+        let mut within = self.skips.unpublished_in(first..last);
+        match within.find(|revision| !chunk.contains(*revision)) {
+            Some(revision) => Err(PublishErrorKind::PassedOver { revision }),
             None => Ok(()),
         }
     }
@@ -225,13 +235,13 @@ mod tests {
         for _ in 0..100 {
             let full = sender.publish_entries(chunk(2..4), WaitPolicy::Try);
             assert!(full.is_err());
-            assert_eq!(sender.unpublished.len(), 2);
+            assert_eq!(sender.skips.unpublished_in(0..Revision::MAX).count(), 2);
         }
         sender.lose(2).unwrap();
-        assert_eq!(sender.unpublished.len(), 1);
+        assert_eq!(sender.skips.unpublished_in(0..Revision::MAX).count(), 1);
         engine.scheduler.fail();
         let closed = sender.publish_entries(chunk(4..9), WaitPolicy::Try);
         assert!(closed.is_err());
-        assert_eq!(sender.unpublished.len(), 1);
+        assert_eq!(sender.skips.unpublished_in(0..Revision::MAX).count(), 1);
     }
 }

@@ -157,6 +157,37 @@ fn reliable_cancelled_publish_shows_after_the_last_event() {
 }
 
 #[test]
+fn reliable_dropped_permit_and_jump_are_lags_in_order() {
+    for inline in [true, false] {
+        check(move || {
+            let builder = Builder::new().inline_dispatch(inline);
+            let (mut publisher, hub, dispatcher) = builder.build().unwrap();
+            let dispatcher = thread::spawn(|| dispatcher.run());
+            let mut watcher = hub.watch("k").unwrap();
+            let watcher = thread::spawn(move || {
+                let items = watcher.iter().map(|item| match item {
+                    Ok(event) => Ok(event.revision()),
+                    Err(RecvError::Lagged(lag)) => Err(Some((lag.first, lag.last))),
+                    Err(RecvError::Closed(_)) => Err(None),
+                });
+                let lag = |first, last| Err(Some((first, last)));
+                let expected = [Ok(1), lag(2, 2), Ok(3), lag(4, 8), Ok(9), Err(None)];
+                assert_eq!(Vec::from_iter(items), expected);
+            });
+            let put = || Change::put("k", "v");
+            publisher.publish(put()).unwrap();
+            drop(publisher.reserve().unwrap());
+            publisher.publish(put()).unwrap();
+            publisher.publish_transactions([(9, [put()])]).unwrap();
+            drop(publisher.reserve().unwrap());
+            drop(publisher);
+            watcher.join().unwrap();
+            dispatcher.join().unwrap();
+        });
+    }
+}
+
+#[test]
 fn clean_every_watcher_has_ended_when_the_wait_for_the_end_returns() {
     check(|| {
         let (publisher, hub, dispatcher) = Builder::new().build().unwrap();

@@ -15,6 +15,10 @@ fn replicated() -> Options {
     Options::new().replicated(0x5eed)
 }
 
+fn sparse(options: Options) -> Options {
+    options.engine(Builder::new().sparse_revisions(true))
+}
+
 /// Each entry puts its index.
 fn chunk(indexes: impl IntoIterator<Item = Revision>) -> Vec<(Revision, Vec<Change>)> {
     let entry = |index: Revision| (index, vec![Change::put("a", index.to_string())]);
@@ -32,7 +36,7 @@ fn install(WatchedFjall(log): &WatchedFjall, index: Revision) -> Revision {
 #[test]
 fn delivers_and_replays_chunks_with_gaps() {
     let directory = tempfile::tempdir().unwrap();
-    let (machine, hub) = open(&directory, Options::new());
+    let (machine, hub) = open(&directory, sparse(Options::new()));
     let mut watcher = watch_all(&hub);
     assert_eq!(machine.apply(&chunk([0, 3, 4, 9])).unwrap(), 9);
     assert_eq!(machine.apply(&[(11, vec![]), (12, vec![])]).unwrap(), 12);
@@ -43,6 +47,7 @@ fn delivers_and_replays_chunks_with_gaps() {
     assert_eq!(receive(&mut watcher, 3), all);
     drop(machine.0.into_database());
 
+    // Stored records keep their meaning, whatever the builder says.
     let (_machine, hub) = open(&directory, Options::new());
     assert_eq!(hub.revision(), 12);
     for (start, skipped) in [(1, 0), (4, 1), (5, 2), (9, 2)] {
@@ -52,9 +57,25 @@ fn delivers_and_replays_chunks_with_gaps() {
 }
 
 #[test]
+fn skip_before_a_commit_is_a_snapshot() {
+    let directory = tempfile::tempdir().unwrap();
+    let (machine, hub) = open(&directory, replicated());
+    let mut watcher = watch_all(&hub);
+    machine.apply(&chunk([1])).unwrap();
+    machine.apply(&chunk([500, 505])).unwrap();
+    let all = ["1 a=1", "lag 2-499", "500 a=500", "505 a=505"];
+    assert_eq!(receive(&mut watcher, 4), all);
+    drop(machine.0.into_database());
+
+    let (_machine, hub) = open(&directory, replicated());
+    assert_eq!(receive(&mut watch_all(&hub), 4), all);
+}
+
+#[test]
 fn large_chunks_replay_and_trim() {
     let directory = tempfile::tempdir().unwrap();
-    let options = || replicated().engine(Builder::new().history_events(0));
+    let engine = || Builder::new().history_events(0).sparse_revisions(true);
+    let options = || replicated().engine(engine());
     let (machine, hub) = open(&directory, options());
     let mut entries = chunk((1..=2_000).map(|it| 2 * it));
     entries[700].1.push(Change::put("b", vec![0; 300 << 10]));
@@ -131,7 +152,7 @@ fn never_mixes_both_kinds_of_revision() {
 #[test]
 fn snapshot_is_a_lag_over_its_revisions() {
     let directory = tempfile::tempdir().unwrap();
-    let (machine, hub) = open(&directory, replicated());
+    let (machine, hub) = open(&directory, sparse(replicated()));
     let mut watcher = watch_all(&hub);
     machine.apply(&chunk([2])).unwrap();
     assert_eq!(install(&machine, 40), 40);
