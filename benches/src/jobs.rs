@@ -7,6 +7,7 @@ mod blocking_handler;
 mod borrowed;
 mod busy_runtime;
 mod churn;
+mod commits;
 mod fan_out;
 mod in_step;
 mod latency;
@@ -33,6 +34,7 @@ pub(crate) use blocking_handler::BlockingHandler;
 pub(crate) use borrowed::{Borrowed, Passing};
 pub(crate) use busy_runtime::BusyRuntime;
 pub(crate) use churn::Churn;
+pub(crate) use commits::Commits;
 pub(crate) use fan_out::{FanOut, Receiving};
 pub(crate) use in_step::InStep;
 pub(crate) use latency::{Latency, Pace};
@@ -70,6 +72,7 @@ pub(crate) enum Job {
     Apply(Apply),
     Sweep(Sweep),
     Churn(Churn),
+    Commits(Commits),
     Behind(Behind),
     Resume(Resume),
     BlockingHandler(BlockingHandler),
@@ -102,6 +105,7 @@ impl Job {
             Self::Apply(job) => job.run(peer, setup),
             Self::Sweep(job) => job.run(peer),
             Self::Churn(job) => job.run(peer, setup),
+            Self::Commits(job) => job.run(),
             Self::Behind(job) => job.run(peer, setup),
             Self::Resume(job) => job.run(),
             Self::BlockingHandler(job) => job.run(peer, setup),
