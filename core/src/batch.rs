@@ -53,7 +53,7 @@ impl<'a> Batch<'a> {
     /// The number of events.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.runs.iter().map(Run::len).sum::<usize>() - self.skip
+        self.runs.events() - self.skip
     }
 
     /// Always returns `false`, because a batch is never empty.

@@ -83,7 +83,7 @@ impl Builder {
     }
 
     /// Sets the maximum size of the history in bytes: keys, values, previous values and 32 bytes per
-    /// event. Default: 32 MiB.
+    /// event. The history also sets 6 to 19 bytes per event aside for its indexes. Default: 32 MiB.
     ///
     /// Like all byte limits, it counts lengths, and not allocations. A key or value above 512 bytes is shared, so it keeps its
     /// whole buffer in memory. If it is a slice of a larger message, or has much spare capacity, publish

@@ -1,7 +1,7 @@
 //! The registered watchers, found by slot or by key.
 //!
 //! One lock guards the registry: the dispatcher holds one read guard for a whole segment, and a
-//! watcher that comes or goes takes the write lock.
+//! watcher that comes or goes takes the write lock. So does [`parking`].
 //!
 //! Each choice below was measured against its alternative, with the workload of `make bench` in the last column.
 //!
@@ -21,6 +21,7 @@ mod fragile;
 mod index;
 pub(crate) mod interest;
 pub(crate) mod key_hash;
+mod parking;
 pub(crate) mod queue;
 pub(crate) mod slab;
 
@@ -63,6 +64,8 @@ struct Registration {
     hash: u32,
     /// A copy of the queue's filter.
     filter: Filter,
+    /// Which of the two indexes has the slot.
+    is_parked: bool,
 }
 
 impl Parts for Slab<Registration> {
@@ -89,6 +92,12 @@ pub(crate) struct LookupBuffers {
 pub(crate) struct Registry {
     registrations: Slab<Registration>,
     index: Index,
+    /// The parts of [parked](parking) watchers. They are not in `index`.
+    parked: Index,
+    /// Whether the history gets the events that no watcher wants. Only then do parked watchers leave the interest.
+    keeps_history: bool,
+    /// The number of distinct exact keys in both indexes together.
+    keys: usize,
     /// All slots of the watchers with more than one part, by their first slot. Every removal looks
     /// here, so the hasher is a fast one.
     unions: HashMap<Slot, Box<[Slot]>>,
@@ -96,7 +105,6 @@ pub(crate) struct Registry {
     /// The draining watchers, each with the last revision that it must still get. `counts` excludes them.
     draining: BTreeMap<Slot, Revision>,
     fragile: Fragile,
-    removals: u64,
     limit: usize,
     closed: Option<EndReason>,
     /// By ticket, the tasks that wait until no watcher is left.
@@ -104,15 +112,17 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
-    pub(crate) fn new(limit: usize, can_catch_up: bool) -> Self {
+    pub(crate) fn new(limit: usize, keeps_history: bool, can_catch_up: bool) -> Self {
         Self {
             registrations: Slab::default(),
             index: Index::default(),
+            parked: Index::default(),
+            keeps_history,
+            keys: 0,
             unions: HashMap::default(),
             counts: WatcherCounts::default(),
             draining: BTreeMap::new(),
             fragile: Fragile::new(can_catch_up),
-            removals: 0,
             limit,
             closed: None,
             waiters: Vec::new(),
@@ -151,12 +161,9 @@ impl Registry {
                 position: 0,
                 hash,
                 filter: queue.filter,
+                is_parked: false,
             });
-            let added = self.index.add(slot, &self.registrations);
-            self.registrations[slot].position = added.position;
-            if added.is_first {
-                interest.raise(hasher, part, hash);
-            }
+            self.link(slot, false, interest, hasher);
             if is_union {
                 slots.push(slot);
             }
@@ -192,7 +199,6 @@ impl Registry {
         if self.draining.remove(&first).is_none() {
             self.uncount(first, slots.is_some());
         }
-        self.removals += 1;
         let mut remove = |slot| self.remove_slot(slot, interest, hasher).queue;
         match slots {
             Some(slots) => slots.into_iter().map(remove).last(),
@@ -266,16 +272,68 @@ impl Registry {
     }
 
     fn remove_slot(&mut self, slot: Slot, interest: &Interest, hasher: &KeyHasher) -> Registration {
-        let position = self.registrations[slot].position;
-        let removed = self.index.remove(slot, position, &self.registrations);
+        let Registration {
+            position,
+            is_parked,
+            ..
+        } = self.registrations[slot];
+        self.unlink(slot, position, is_parked, interest, hasher);
+        self.registrations.remove(slot).expect("the slot is in use")
+    }
+
+    /// Adds a slot to one of the indexes, and counts its part if it is new there.
+    #[inline(always)]
+    fn link(&mut self, slot: Slot, is_parked: bool, interest: &Interest, hasher: &KeyHasher) {
+        let index = if is_parked {
+            &mut self.parked
+        } else {
+            &mut self.index
+        };
+        let added = index.add(slot, &self.registrations);
+        let registration = &mut self.registrations[slot];
+        registration.position = added.position;
+        if added.is_first {
+            if !(is_parked && self.keeps_history) {
+                interest.raise(hasher, &registration.part, registration.hash);
+            }
+            self.keys += usize::from(self.is_only_key(slot, is_parked));
+        }
+    }
+
+    /// Undoes [`link`](Self::link). `position` is the slot's position in that index.
+    #[inline(always)]
+    fn unlink(
+        &mut self,
+        slot: Slot,
+        position: u32,
+        is_parked: bool,
+        interest: &Interest,
+        hasher: &KeyHasher,
+    ) {
+        let index = if is_parked {
+            &mut self.parked
+        } else {
+            &mut self.index
+        };
+        let removed = index.remove(slot, position, &self.registrations);
         if let Some(moved) = removed.moved {
             self.registrations[moved].position = position;
         }
-        let registration = self.registrations.remove(slot).expect("the slot is in use");
         if removed.was_last {
-            interest.lower(hasher, &registration.part, registration.hash);
+            let registration = &self.registrations[slot];
+            if !(is_parked && self.keeps_history) {
+                interest.lower(hasher, &registration.part, registration.hash);
+            }
+            self.keys -= usize::from(self.is_only_key(slot, is_parked));
         }
-        registration
+    }
+
+    /// Whether a slot of one index is an exact key that the other index lacks.
+    #[inline(always)]
+    fn is_only_key(&self, slot: Slot, is_parked: bool) -> bool {
+        let other = if is_parked { &self.index } else { &self.parked };
+        matches!(self.registrations.part(slot), Part::Exact(_))
+            && !other.has_key(slot, &self.registrations)
     }
 
     /// Removes every watcher, and admits none from now on. Returns the removed watchers' queues.
@@ -320,6 +378,20 @@ impl Registry {
         buffers: &mut LookupBuffers,
         mut found: impl FnMut(usize, Slot),
     ) {
+        self.matching_parts(keys, hasher, buffers, |nth, kind, slots| {
+            self.wanting(slots, kind, |watcher| found(nth, watcher));
+        });
+    }
+
+    /// Like [`matching`](Self::matching), but calls `found` once for all slots of equal parts, whatever their filters.
+    #[inline(always)]
+    pub(crate) fn matching_parts<'a>(
+        &self,
+        keys: impl Iterator<Item = (&'a [u8], EventKind)> + Clone,
+        hasher: &KeyHasher,
+        buffers: &mut LookupBuffers,
+        mut found: impl FnMut(usize, EventKind, &[Slot]),
+    ) {
         self.find_hits(keys.clone(), hasher, buffers);
         let mut hits = &buffers.hits[..];
         for (nth, (key, kind)) in keys.enumerate() {
@@ -331,7 +403,7 @@ impl Registry {
             hits = others;
             let index = &self.index;
             index.matching(key, these, &self.registrations, hasher, |slots| {
-                self.wanting(slots, kind, |watcher| found(nth, watcher));
+                found(nth, kind, slots);
             });
         }
     }
@@ -419,9 +491,10 @@ impl Registry {
         self.registrations.len()
     }
 
-    /// The number of watchers that have given up their slots.
-    pub(crate) fn removals(&self) -> u64 {
-        self.removals
+    /// The watcher that has the part in this slot, and its filter.
+    pub(crate) fn watcher_of(&self, slot: Slot) -> (Slot, Filter) {
+        let registration = &self.registrations[slot];
+        (registration.watcher, registration.filter)
     }
 
     /// See [`Fragile::max_burst`].
@@ -435,7 +508,7 @@ impl Registry {
 
     /// The number of distinct exact keys that are watched.
     pub(crate) fn keys(&self) -> usize {
-        self.index.keys()
+        self.keys
     }
 }
 

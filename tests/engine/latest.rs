@@ -314,7 +314,8 @@ fn isolated_receive_gathers_a_bounded_number_of_events() {
     }
     let first = latest.try_recv().unwrap();
     let (stands_for, rest) = (first.replaced() + 1, latest.try_recv().unwrap());
-    assert!((65_536..66_000).contains(&stands_for), "{stands_for}");
+    // A short step of the history counts like a full one.
+    assert!((65_000..66_000).contains(&stands_for), "{stands_for}");
     assert_eq!(stands_for + rest.replaced() + 1, 100_000);
     assert_eq!(
         (rest.revision(), latest.try_recv()),

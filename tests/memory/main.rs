@@ -1,5 +1,6 @@
 //! Memory: what is allocated is freed, and a running engine is bounded.
 
+mod crowd;
 #[cfg(feature = "etcd")]
 mod source;
 mod view;

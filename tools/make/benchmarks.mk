@@ -81,6 +81,11 @@ bench-view: ## the CPU time to load, read and change a mirror's state of a milli
 bench-waiters: ## the CPU time of `Hub::wait_for_change_async`, with up to 10,000 waiters
 	$(CARGO) run --release -p kvwatch-benches --bin waiters
 
+.PHONY: bench-watchers
+bench-watchers: ## the engine's CPU time and memory for a crowd: a shared transaction, stalled watchers and resumes (W=adjacent, scattered, resumed, stalled or resumes for a part)
+	$(CARGO) build --release -p kvwatch-benches --bin crowd
+	for part in $(or $(W),adjacent scattered resumed stalled resumes); do echo "$$part:" && target/release/crowd $$part || exit; done
+
 .PHONY: bench-members
 bench-members: ## the CPU time of one change of a membership, with 100 and 10,000 users in teams of ten
 	$(CARGO) build --release -p kvwatch-cli

@@ -4,6 +4,7 @@
 //! [`Filter`](crate::Filter).
 //!
 //! [apply-loop-benchmark]: https://github.com/kvwatch/kvwatch/blob/main/docs/internals/benchmark-tables.md#the-apply-loop-of-a-raft-node
+//! [crowd-benchmark]: https://github.com/kvwatch/kvwatch/blob/main/docs/benchmarks.md#a-crowd-of-watchers
 //! [isolation]: crate::guide::guarantees#a-task-blocks-or-a-thread-gets-no-cpu-time
 //! [resume-benchmark]: https://github.com/kvwatch/kvwatch/blob/main/docs/internals/benchmark-tables.md#a-watcher-that-catches-up-from-the-history
 //! [setups-benchmark]: https://github.com/kvwatch/kvwatch/blob/main/docs/internals/benchmark-tables.md#shared-runtimes-shared-events-and-borrowed-keys

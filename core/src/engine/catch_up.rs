@@ -9,15 +9,21 @@ use crate::engine::Engine;
 use crate::engine::log_reads::step::Answer;
 use crate::engine::log_reads::{LogReader, Task};
 use crate::lagged::Lagged;
-use crate::log::history::Step;
+use crate::log::history::blocks::Block;
+use crate::log::history::{STEP_BYTES, Step};
+use crate::log::key_order::SEARCH_COST;
 use crate::log::runs::Runs;
-use crate::log::segment::{Run, SEGMENT_EVENTS, Segment};
+use crate::log::segment::{Run, SEGMENT_EVENTS, Segment, Selections};
 use crate::registry::queue::{Advanced, Queue, Unread};
-use crate::selector::{Part, Selector};
+use crate::registry::slab::Slot;
+use crate::selector::Selector;
 use crate::sync::trace::{MISSED, emit};
 
-/// A watcher of one key stops gathering steps once its matches hold this much memory.
+/// A watcher stops gathering steps once its matches hold this much memory.
 const MAX_GATHERED_BYTES: usize = 8 * 1024;
+
+/// Reading a segment from the history costs about as much as scanning this many records.
+const SEGMENT_COST: usize = 5;
 
 /// The outcome of one step.
 pub(crate) enum CatchUp {
@@ -34,16 +40,39 @@ pub(crate) enum CatchUp {
 pub(crate) struct Reading<'a> {
     pub(crate) engine: &'a Arc<Engine>,
     pub(crate) queue: &'a Queue,
+    pub(crate) slot: Slot,
     pub(crate) selector: &'a Selector,
     pub(crate) task: Option<Task<'a>>,
 }
 
 impl Reading<'_> {
-    fn deliver(self, run: Option<Run>, ready: &mut Runs) {
-        if let Some(run) = run {
-            ready.push_back(run.detach_if_sparse(self.queue.capacity_bytes));
+    /// See [`Queue::advance`]. Unparks the watcher if only that keeps it from going live.
+    fn advance(self, next: Revision, appended: impl Fn() -> Revision) -> Advanced {
+        let advanced = self.queue.advance(next, &appended);
+        if !advanced.must_unpark {
+            return advanced;
         }
+        let pipeline = self.engine.pipeline();
+        let mut registry = pipeline.registry.write();
+        registry.unpark(self.slot, self.queue, &pipeline.interest, &pipeline.hasher);
+        // Read after the interest was raised. The publisher may have found earlier revisions unwanted.
+        let revisions = &pipeline.revisions;
+        revisions.note_late_watch(revisions.claimed());
+        // Races with `Pipeline::match_segment`. A match before this lock has missed the watcher, but its segment was
+        // appended first, so this second check keeps the watcher behind.
+        self.queue.advance(next, appended)
     }
+}
+
+/// The outcome of searching some segments of the history.
+struct Searched {
+    upto: Revision,
+    /// The work, in scanned records.
+    cost: usize,
+    /// The memory that the matches hold.
+    bytes: usize,
+    /// Whether an index has spared the watcher a scan.
+    used_index: bool,
 }
 
 /// The revisions that one step has covered.
@@ -81,6 +110,8 @@ struct Rare {
     log_reader: Option<LogReader>,
     /// The last lag that heals.
     healing: Option<Lagged>,
+    /// Lets other watchers share the last run that this one has read from a large segment.
+    selections: Option<Arc<Selections>>,
 }
 
 impl HistoryCursor {
@@ -103,15 +134,39 @@ impl HistoryCursor {
         }
     }
 
-    /// Releases the log reader, once the watcher has stopped reading from the store.
+    /// Releases everything that the watcher shares with other readers, once it has delivered all that it has read.
     #[inline]
-    pub(crate) fn leave_log(&mut self) {
+    pub(crate) fn release(&mut self) {
+        if let Some(rare) = &mut self.rare {
+            rare.selections = None;
+            self.leave_log();
+        }
+    }
+
+    /// Releases the log reader, once the watcher has stopped reading from the store.
+    fn leave_log(&mut self) {
         if let Some(rare) = &mut self.rare {
             rare.log_reader = None;
-            if rare.healing.is_none() {
+            if rare.healing.is_none() && rare.selections.is_none() {
                 self.rare = None;
             }
         }
+    }
+
+    /// Adds a run to `ready`, as a copy if it is a small part of its segment. Returns the memory that it holds.
+    fn deliver(&mut self, reading: Reading<'_>, run: Option<Run>, ready: &mut Runs) -> usize {
+        let Some(run) = run else { return 0 };
+        let max_bytes = reading.queue.capacity_bytes;
+        let run = if run.is_worth_sharing() {
+            let selections = reading.engine.pipeline().shared_runs.selections(&run);
+            let rare = self.rare.get_or_insert_default();
+            rare.selections.insert(selections).share(run, max_bytes)
+        } else {
+            run.detach_if_sparse(max_bytes)
+        };
+        let bytes = run.bytes();
+        ready.push_back(run);
+        bytes
     }
 
     /// Does one step of bounded work, and adds the matching runs to `ready`.
@@ -139,26 +194,25 @@ impl HistoryCursor {
             selector,
             ..
         } = reading;
-        let step = engine.pipeline().history.read().read(next, &mut self.entry);
-        if !matches!(step, Step::Lagged(_)) {
+        let found = self.gather(reading, next, ready);
+        if !matches!(found, Err(Step::Lagged(_))) {
             self.leave_log();
         }
-        let covered = match step {
-            Step::Head(head) => Covered::new(head, None),
-            Step::Segments(segments, skip) => {
-                let upto = self.gather((engine, queue), selector, (segments, skip), ready);
-                Covered::new(upto, None)
-            }
-            Step::Resync(resync) if resync.serves(queue.filter, selector, next) => {
+        let covered = match found {
+            Ok(upto) | Err(Step::Head(upto)) => Covered::new(upto, None),
+            Err(Step::Segments(..)) => unreachable!("`gather` searches them"),
+            Err(Step::Resync(resync)) if resync.serves(queue.filter, selector, next) => {
                 // This receive reports the lag, if any. The difference follows it.
                 if let Some(difference) = &resync.difference {
-                    reading.deliver(difference.select(queue.filter, selector, 0), ready);
+                    self.deliver(reading, difference.select(queue.filter, selector, 0), ready);
                 }
                 let lag = resync.lost_keys.is_none().then_some(resync.gap);
                 Covered::new(resync.revision(), lag)
             }
-            Step::Resync(resync) => Covered::new(resync.revision(), Some(resync.unhealed(next))),
-            Step::Lagged(missing) => match self.read_log(reading, missing, ready) {
+            Err(Step::Resync(resync)) => {
+                Covered::new(resync.revision(), Some(resync.unhealed(next)))
+            }
+            Err(Step::Lagged(missing)) => match self.read_log(reading, missing, ready) {
                 Ok(covered) => covered,
                 Err(pending) => return pending,
             },
@@ -171,14 +225,10 @@ impl HistoryCursor {
         } else {
             self.unsent_up_to
         };
-        let appended = || {
-            engine
-                .pipeline()
-                .revisions
-                .appended_before_return(next)
-                .max(unread)
-        };
-        let Advanced { went_live, last } = queue.advance(next, appended);
+        let appended = || engine.pipeline().revisions.appended().max(unread);
+        let Advanced {
+            went_live, last, ..
+        } = reading.advance(next, appended);
         if went_live {
             self.leave_log();
             engine.pipeline().counters.caught_up.add(1);
@@ -224,6 +274,7 @@ impl HistoryCursor {
             queue,
             selector,
             task,
+            ..
         } = reading;
         let join = || LogReader::join(&engine.log_reads, selector);
         let rare = self.rare.get_or_insert_default();
@@ -233,7 +284,11 @@ impl HistoryCursor {
             Poll::Ready(Answer::Unavailable) => Err(CatchUp::Unavailable),
             Poll::Ready(Answer::Lost(lag)) => Ok(Covered::new(lag.last, Some(lag))),
             Poll::Ready(Answer::Step(step)) => {
-                reading.deliver(step.select(queue.filter, selector, missing.first), ready);
+                self.deliver(
+                    reading,
+                    step.select(queue.filter, selector, missing.first),
+                    ready,
+                );
                 Ok(Covered {
                     upto: step.upto(),
                     lag: None,
@@ -243,43 +298,120 @@ impl HistoryCursor {
         }
     }
 
-    /// Adds the matches of a step in the history to `ready`, and returns the last revision that it has covered.
+    /// Adds the matches of a step in the history to `ready`, and returns the last revision that it has covered. If there
+    /// are no segments at `next`, returns what the history has instead.
     ///
-    /// Once a step's keys are hashed, searching it for one key takes less time than waking the watcher again. Such a
-    /// watcher therefore continues until it has done the work of scanning one step.
+    /// A search in an index takes less time than waking the watcher again. The watcher therefore continues until it has
+    /// done the work of scanning one step.
     fn gather(
         &mut self,
-        (engine, queue): (&Engine, &Queue),
-        selector: &Selector,
-        (mut segments, mut skip): (Vec<Segment>, usize),
+        reading: Reading<'_>,
+        next: Revision,
         ready: &mut Runs,
-    ) -> Revision {
-        let is_one_key = matches!(selector.as_parts(), [Part::Exact(_)]);
-        let mut cost = 0;
-        let mut bytes = 0;
-        loop {
-            for segment in &segments {
-                let (found, scanned) = segment.search(queue.filter, selector, mem::take(&mut skip));
-                cost += scanned;
-                if let Some(run) = found {
-                    let run = run.detach_if_sparse(queue.capacity_bytes);
-                    bytes += run.bytes();
-                    ready.push_back(run);
-                }
-            }
-            let upto = segments[segments.len() - 1].last();
-            if !is_one_key || cost >= SEGMENT_EVENTS || bytes >= MAX_GATHERED_BYTES {
-                return upto;
-            }
-            let mut entry = self.entry;
-            let step = engine.pipeline().history.read().read(upto + 1, &mut entry);
+    ) -> Result<Revision, Step> {
+        let mut last = self.search(reading, next, ready)?;
+        let mut cost = last.cost;
+        let mut bytes = last.bytes;
+        while last.used_index && cost < SEGMENT_EVENTS && bytes < MAX_GATHERED_BYTES {
             // A gap must follow the delivery of these events, so the next call reads it again.
-            let Step::Segments(next, first) = step else {
-                return upto;
+            let Ok(searched) = self.search(reading, last.upto + 1, ready) else {
+                break;
             };
-            segments = next;
-            skip = first;
-            self.entry = entry;
+            cost += searched.cost;
+            bytes += searched.bytes;
+            last = searched;
+        }
+        Ok(last.upto)
+    }
+
+    /// Searches the index of the block at `next`, or else scans one step.
+    fn search(
+        &mut self,
+        reading: Reading<'_>,
+        next: Revision,
+        ready: &mut Runs,
+    ) -> Result<Searched, Step> {
+        let lock = &reading.engine.pipeline().history;
+        let mut history = lock.read();
+        let block = history.block_at(next, self.entry);
+        if let Some(block) = block.as_ref().filter(|block| block.index().is_some()) {
+            drop(history);
+            if let Some(searched) = self.search_index(reading, block, next, ready) {
+                return Ok(searched);
+            }
+            history = lock.read();
+        }
+        let step = history.read(next, &mut self.entry);
+        // The block may hold the last reference to the store's bytes, so it must outlive the guard.
+        drop(history);
+        match step {
+            Step::Segments(segments, skip) => {
+                Ok(self.scan(reading, block, (&segments, skip), ready))
+            }
+            other => Err(other),
+        }
+    }
+
+    /// `None` if the block has no index, or the watcher wants too much of it.
+    fn search_index(
+        &mut self,
+        reading: Reading<'_>,
+        block: &Block,
+        next: Revision,
+        ready: &mut Runs,
+    ) -> Option<Searched> {
+        let index = block.index()?;
+        let runs = index.select(reading.queue.filter, reading.selector, next)?;
+        let mut searched = Searched {
+            upto: index.last(),
+            cost: reading.selector.as_parts().len() * SEARCH_COST,
+            bytes: 0,
+            used_index: true,
+        };
+        self.entry = block.entries.end;
+        for run in runs {
+            // Blocks are bounded in events, and their values may be long.
+            if searched.bytes >= STEP_BYTES {
+                searched.upto = run.first() - 1;
+                break;
+            }
+            searched.cost += run.len();
+            searched.bytes += self.deliver(reading, Some(run), ready);
+        }
+        Some(searched)
+    }
+
+    /// Scans the segments of a step that starts in `block`, and builds the block's index if it is due.
+    fn scan(
+        &mut self,
+        reading: Reading<'_>,
+        block: Option<Arc<Block>>,
+        (segments, mut skip): (&[Segment], usize),
+        ready: &mut Runs,
+    ) -> Searched {
+        let (mut records, mut matches, mut cost, mut bytes) = (0, 0, 0, 0);
+        for segment in segments {
+            let skip = mem::take(&mut skip);
+            let (run, scanned) = segment.search(reading.queue.filter, reading.selector, skip);
+            records += segment.records.len();
+            matches += run.as_ref().map_or(0, Run::len);
+            cost += scanned;
+            bytes += self.deliver(reading, run, ready);
+        }
+        if let Some(block) = block
+            && block.count_scan(records, matches, cost + segments.len() * SEGMENT_COST)
+        {
+            // Races with the eviction of the block. If that comes later, the index goes with the last reader.
+            let all = reading.engine.pipeline().history.read().segments_of(&block);
+            if let Some(all) = all {
+                block.build_index(all);
+            }
+        }
+        Searched {
+            upto: segments[segments.len() - 1].last(),
+            cost,
+            bytes,
+            used_index: cost < records,
         }
     }
 
@@ -300,3 +432,7 @@ impl HistoryCursor {
         lagged
     }
 }
+
+#[cfg(not(any(kvwatch_loom, kvwatch_shuttle)))]
+#[cfg(test)]
+mod tests;

@@ -123,14 +123,6 @@ impl Pipeline {
         Some(next)
     }
 
-    /// Finds the watchers that a segment concerns, and the records that each of them matches.
-    #[inline(always)]
-    fn find_matches(&self, state: &mut DispatchState, registry: &Registry, segment: &Segment) {
-        let changes = || self.revisions.returns() + registry.removals();
-        state.stragglers.check(&mut state.slot_marks, changes);
-        state.find_matches(registry, &self.hasher, &segment.records);
-    }
-
     /// Queues a segment for the watchers that it concerns.
     fn match_segment(
         &self,
@@ -138,8 +130,13 @@ impl Pipeline {
         segment: &Segment,
         deferred: &mut Deferred,
     ) -> Option<Recipient<'_>> {
+        if !state.stragglers.is_empty() {
+            state
+                .stragglers
+                .settle(&self.registry, &self.interest, &self.hasher);
+        }
         let registry = self.registry.read();
-        self.find_matches(state, &registry, segment);
+        state.find_matches(&registry, &self.hasher, &segment.records);
         let mut queued = 0;
         let mut last_served = None;
         let mut last_woken = None;
@@ -149,7 +146,7 @@ impl Pipeline {
             let queue = registry.queue(watcher);
             let enqueued = queue.enqueue(Run::new(segment, picking), &mut copies);
             if enqueued.was_behind {
-                state.stragglers.add(&mut state.slot_marks, watcher);
+                state.stragglers.add(&registry, watcher);
             }
             queued += enqueued.queued;
             if enqueued.waiter.is_some() {
@@ -320,7 +317,7 @@ impl Pipeline {
     ) {
         let registry = self.registry.read();
         if let Some(segment) = difference {
-            self.find_matches(state, &registry, segment);
+            state.find_matches(&registry, &self.hasher, &segment.records);
             let mut copies = Copies::new(segment);
             for (watcher, picking) in state.matched.drain(..) {
                 state.slot_marks[watcher as usize] = 0;

@@ -15,6 +15,7 @@ use crate::engine::scratch::DispatchState;
 use crate::engine::waiters::RevisionWaiters;
 use crate::id::WatcherId;
 use crate::log::history::History;
+use crate::log::segment::SharedRuns;
 use crate::registry::Registry;
 use crate::registry::interest::Interest;
 use crate::registry::key_hash::KeyHasher;
@@ -33,6 +34,7 @@ pub(crate) struct Pipeline {
     /// the publisher's order whichever thread dispatches.
     pub(crate) dispatch: Mutex<DispatchState>,
     pub(crate) history: RwLock<History>,
+    pub(crate) shared_runs: SharedRuns,
     pub(crate) registry: RwLock<Registry>,
     pub(crate) interest: Interest,
     pub(crate) hasher: KeyHasher,
@@ -63,8 +65,10 @@ impl Pipeline {
             ),
             dispatch: Mutex::new(DispatchState::new(segment_events)),
             history: RwLock::new(history),
+            shared_runs: SharedRuns::default(),
             registry: RwLock::new(Registry::new(
                 config.max_watchers,
+                config.keeps_history(),
                 config.history_absorbs_bursts(),
             )),
             interest: Interest::new(),

@@ -25,8 +25,6 @@ pub(crate) struct Revisions {
     dispatched: AtomicU64,
     /// Up to here a watcher may want an event that had no interest when it was published.
     unfiltered_up_to: AtomicU64,
-    /// How often a watcher that was behind has tried to go live: see [`stragglers`](super::stragglers).
-    returns: AtomicU64,
     pub(crate) numbering: SharedNumbering,
 }
 
@@ -48,7 +46,6 @@ impl Revisions {
             appended: AtomicU64::new(start),
             dispatched: AtomicU64::new(start),
             unfiltered_up_to: AtomicU64::new(0),
-            returns: AtomicU64::new(0),
             numbering: SharedNumbering::new(),
         }
     }
@@ -83,20 +80,6 @@ impl Revisions {
         self.appended.load(SeqCst)
     }
 
-    /// Returns the last appended revision. If it is below `next`, the watcher may go live, so this counts a return first.
-    pub(crate) fn appended_before_return(&self, next: Revision) -> Revision {
-        let appended = self.appended();
-        if appended >= next {
-            return appended;
-        }
-        self.returns.fetch_add(1, SeqCst);
-        self.appended()
-    }
-
-    pub(crate) fn returns(&self) -> u64 {
-        self.returns.load(SeqCst)
-    }
-
     pub(crate) fn mark_appended(&self, revision: Revision) {
         debug_assert!(revision <= self.claimed());
         self.appended.store(revision, SeqCst);
@@ -111,9 +94,9 @@ impl Revisions {
         self.dispatched.store(revision, SeqCst);
     }
 
-    /// Records that a watcher with a start in the past registers now. It may go live before
-    /// everything claimed so far is dispatched, and the publisher has checked the interest of those
-    /// revisions without it.
+    /// Records that a watcher with a start in the past registers now, or that a parked watcher returns. It may go live
+    /// before everything claimed so far is dispatched, and the publisher has checked the interest of those revisions
+    /// without it.
     pub(crate) fn note_late_watch(&self, claimed: Revision) {
         self.unfiltered_up_to.fetch_max(claimed, SeqCst);
     }

@@ -2,11 +2,12 @@
 
 use std::ops::Range;
 
+use crate::engine::large_match::LargeMatch;
 use crate::engine::message_batch::MessageBatch;
-use crate::engine::stragglers::{BEHIND, Stragglers};
+use crate::engine::stragglers::Stragglers;
 use crate::id::WatcherId;
 use crate::log::records::Records;
-use crate::log::segment::{Picking, SEGMENT_EVENTS};
+use crate::log::segment::{LARGE_EVENTS, Picking, SEGMENT_EVENTS};
 use crate::registry::key_hash::KeyHasher;
 use crate::registry::slab::Slot;
 use crate::registry::{LookupBuffers, Registry};
@@ -25,7 +26,7 @@ pub(crate) struct DispatchState {
     /// Whether a step has begun but not ended. A thread that finds this has the lock after a panic.
     pub(crate) is_poisoned: bool,
     pub(crate) stragglers: Stragglers,
-    /// By slot: 1 + the index in `matched` of the watcher, or 0. The mark [`BEHIND`] lasts.
+    /// By slot: 1 + the index in `matched` of the watcher, or 0.
     pub(crate) slot_marks: Vec<u32>,
     /// Empty memory, which takes turns with that of the open batch.
     pub(crate) buffer: Records,
@@ -75,6 +76,28 @@ impl DispatchState {
             });
             return;
         }
+        if records.len() > LARGE_EVENTS {
+            return self.find_in_large(registry, hasher, records);
+        }
+        self.spans.clear();
+        self.spans.extend(records.spans(0));
+        let spans = &self.spans;
+        let keys = spans
+            .iter()
+            .map(|span| records.head(&records[span.start as usize]));
+        registry.matching(keys, hasher, &mut self.lookup, |nth, watcher| {
+            Self::mark(
+                &mut self.slot_marks,
+                &mut self.matched,
+                &spans[nth],
+                watcher,
+            );
+        });
+    }
+
+    #[cold]
+    fn find_in_large(&mut self, registry: &Registry, hasher: &KeyHasher, records: &Records) {
+        let mut found = LargeMatch::default();
         let mut left = records.spans(0);
         loop {
             // In parts, because a transaction may be larger than the caches and the scratch.
@@ -82,20 +105,16 @@ impl DispatchState {
             self.spans.extend(left.by_ref().take(SEGMENT_EVENTS));
             let spans = &self.spans;
             if spans.is_empty() {
-                return;
+                break;
             }
             let keys = spans
                 .iter()
                 .map(|span| records.head(&records[span.start as usize]));
-            registry.matching(keys, hasher, &mut self.lookup, |nth, watcher| {
-                Self::mark(
-                    &mut self.slot_marks,
-                    &mut self.matched,
-                    &spans[nth],
-                    watcher,
-                );
+            registry.matching_parts(keys, hasher, &mut self.lookup, |nth, _, slots| {
+                found.add(registry, &mut self.slot_marks, slots, spans[nth].clone());
             });
         }
+        found.finish(registry, records, &mut self.slot_marks, &mut self.matched);
     }
 
     /// Sizes the scratch for this many slots, and gives back the memory of a crowd that has left.
@@ -106,7 +125,8 @@ impl DispatchState {
         self.matched.shrink_to(most);
     }
 
-    /// Records that a watcher matches the records of the span `nth`.
+    /// Records that a watcher matches the records of this span.
+    #[inline(always)]
     fn mark(
         slot_marks: &mut [u32],
         matched: &mut Vec<(Slot, Picking)>,
@@ -117,7 +137,7 @@ impl DispatchState {
         if *mark == 0 {
             matched.push((watcher, Picking::new(span.clone())));
             *mark = matched.len() as u32;
-        } else if *mark != BEHIND {
+        } else {
             matched[*mark as usize - 1].1.add(span.clone());
         }
     }

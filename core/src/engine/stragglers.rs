@@ -1,79 +1,67 @@
-//! The watchers that dispatching passes over, because they were found behind and take nothing.
+//! The watchers that dispatching has visited in vain, because they are behind and take nothing.
 //!
-//! Without this list, each stalled watcher would cost every segment a lock and two cache misses.
-//!
-//! A watcher counts its return before it checks for the last time whether the history holds more. Dispatching reads
-//! that count after it has appended. So it either forgets the list, or the watcher sees the segment and stays behind.
+//! Each such visit costs a lock and two cache misses, so stragglers are [parked](crate::registry::Registry::park).
+//! That takes the registry's write lock twice, and moves each part of their selectors twice. Most watchers catch up
+//! within a few steps, so they are parked only once the visits have cost about as much.
 
+use std::mem;
+
+use crate::registry::Registry;
+use crate::registry::interest::Interest;
+use crate::registry::key_hash::KeyHasher;
 use crate::registry::slab::Slot;
+use crate::sync::RwLock;
 
-/// The mark of a slot that is passed over.
-pub(crate) const BEHIND: u32 = u32::MAX;
+/// Moving one part out of the index and back costs about as much as this many visits.
+const VISITS_PER_PART: usize = 16;
+
+/// The two write locks count like this many parts.
+const LOCK_PARTS: usize = 4;
 
 #[derive(Debug, Default)]
 pub(crate) struct Stragglers {
+    /// The watchers that the last match found behind.
     slots: Vec<Slot>,
-    /// The number of returns and removals, as it was read before any of the slots was added.
-    changes: u64,
+    /// The number of parts in their selectors.
+    parts: usize,
+    /// The visits in vain since watchers were last parked.
+    visits: usize,
 }
 
 impl Stragglers {
-    pub(crate) fn add(&mut self, marks: &mut [u32], watcher: Slot) {
-        marks[watcher as usize] = BEHIND;
+    pub(crate) fn add(&mut self, registry: &Registry, watcher: Slot) {
         self.slots.push(watcher);
+        self.parts += registry.parts_of(watcher);
+        self.visits += 1;
     }
 
-    /// Forgets all of them if a watcher may have caught up, or its slot may be another's.
-    pub(crate) fn check(&mut self, marks: &mut [u32], changes: impl FnOnce() -> u64) {
-        if self.slots.is_empty() {
-            return;
-        }
-        let changes = changes();
-        if self.changes != changes {
-            self.changes = changes;
-            for watcher in std::mem::take(&mut self.slots) {
-                marks[watcher as usize] = 0;
+    pub(crate) fn is_empty(&self) -> bool {
+        self.slots.is_empty()
+    }
+
+    /// Parks the stragglers of the last match if that pays, and forgets them. The registry must not be locked.
+    #[cold]
+    pub(crate) fn settle(
+        &mut self,
+        registry: &RwLock<Registry>,
+        interest: &Interest,
+        hasher: &KeyHasher,
+    ) {
+        let parts = mem::take(&mut self.parts);
+        // The models publish few events, so they park at once.
+        if cfg!(kvwatch_shuttle) || self.visits >= (parts + LOCK_PARTS) * VISITS_PER_PART {
+            self.visits = 0;
+            // Races with watchers that have caught up or left since the match. `park` checks each slot again.
+            let mut registry = registry.write();
+            for &watcher in &self.slots {
+                registry.park(watcher, interest, hasher);
             }
         }
+        // A crowd that catches up must leave no memory behind.
+        self.slots = Vec::new();
     }
 }
 
 #[cfg(not(any(kvwatch_loom, kvwatch_shuttle)))]
 #[cfg(test)]
-mod tests {
-    use crate::{Builder, Change, WatchOptions};
-
-    #[test]
-    fn passes_over_a_watcher_only_while_it_is_behind() {
-        let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
-        let mut publish = || {
-            let revision = publisher.publish(Change::put("k", "v")).unwrap();
-            hub.engine.scheduler.dispatch_all();
-            revision
-        };
-        let passed_over = || hub.engine.pipeline().dispatch.lock().stragglers.slots.len();
-        let watch = || {
-            hub.watch_with("k", WatchOptions::new().capacity(1))
-                .unwrap()
-        };
-        let mut watcher = watch();
-        for is_replaced in [false, true, false] {
-            let revisions = [(); 4].map(|()| publish());
-            assert_eq!(passed_over(), 1);
-            if is_replaced {
-                drop(watcher);
-                watcher = watch();
-            } else {
-                assert_eq!(
-                    revisions.map(|_| watcher.recv().unwrap().revision()),
-                    revisions
-                );
-            }
-            let next = publish();
-            assert_eq!(
-                (passed_over(), watcher.try_recv().unwrap().revision()),
-                (0, next)
-            );
-        }
-    }
-}
+mod tests;

@@ -12,14 +12,18 @@
 //! between the states at both ends of the gap, so it is useless without the gap.
 
 mod ages;
+pub(crate) mod blocks;
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::change::Revision;
 use crate::lagged::{LagReason, Lagged};
 use crate::log::entry::{HistoryEntry, Resync};
 use crate::log::history::ages::Ages;
+use crate::log::history::blocks::{Block, Blocks};
+use crate::log::records::Records;
 use crate::log::segment::{SEGMENT_EVENTS, Segment};
 
 /// One step through the history ends at this many bytes, however few events that is.
@@ -64,6 +68,7 @@ pub(crate) struct History {
     /// Everything up to here was appended.
     head: Revision,
     ages: Ages,
+    blocks: Blocks,
 }
 
 impl History {
@@ -80,6 +85,7 @@ impl History {
             unheld_gap: None,
             head: revision,
             ages: Ages::default(),
+            blocks: Blocks::default(),
         }
     }
 
@@ -117,6 +123,9 @@ impl History {
         }
         self.events += segment.records.len();
         self.bytes += segment.bytes();
+        let number = self.removed_entries + self.entries.len() as u64;
+        self.blocks
+            .push(number, segment.records.len(), self.removed_entries);
         self.entries
             .push_back(HistoryEntry::Segment(segment.searchable()));
         if segment.first() < self.floor {
@@ -197,7 +206,9 @@ impl History {
 
     /// Removes transactions until the history is within its bounds, or only the newest is left.
     fn shrink(&mut self, retired: &mut Vec<Segment>) {
-        while self.events > self.max_events || self.bytes > self.max_bytes {
+        while self.events > self.max_events
+            || self.bytes + self.blocks.reserved_bytes() > self.max_bytes
+        {
             let only = self.entries.len() == 1;
             let segment = match self.entries.front() {
                 Some(HistoryEntry::Segment(segment)) => segment,
@@ -245,6 +256,7 @@ impl History {
     }
 
     fn pop_front(&mut self, retired: &mut Vec<Segment>) {
+        self.blocks.remove(self.removed_entries);
         let entry = self.entries.pop_front();
         if let Some(HistoryEntry::Resync(resync)) = &entry {
             let (events, bytes) = resync.weight_of_lost_keys();
@@ -315,6 +327,27 @@ impl History {
                 Step::Segments(segments, skip)
             }
         }
+    }
+
+    /// The block in which [`read`](Self::read) would start.
+    pub(crate) fn block_at(&self, next: Revision, cursor: u64) -> Option<Arc<Block>> {
+        if next < self.floor {
+            return None;
+        }
+        let entry = self.removed_entries + self.find(next, cursor) as u64;
+        self.blocks.find(entry).cloned()
+    }
+
+    /// The segments of a block. `None` if its first one was removed.
+    pub(crate) fn segments_of(&self, block: &Block) -> Option<Box<[Arc<Records>]>> {
+        let start = block.entries.start.checked_sub(self.removed_entries)? as usize;
+        let end = (block.entries.end - self.removed_entries) as usize;
+        let entries = self.entries.range(start..end);
+        let segments = entries.filter_map(|entry| match entry {
+            HistoryEntry::Segment(segment) => Some(Arc::clone(&segment.records)),
+            HistoryEntry::Gap(_) | HistoryEntry::Resync(_) => None,
+        });
+        Some(segments.collect())
     }
 
     /// Returns the missing revisions from `next` on that share one reason. `next` must be below the

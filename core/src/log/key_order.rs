@@ -1,25 +1,35 @@
-//! An index of a segment by key, for a segment that many watchers search.
+//! An index by key, for records that many watchers search.
 
+use std::hint::black_box;
 use std::sync::Arc;
 
 use crate::log::records::Records;
-use crate::log::segment::{Run, Segment};
+use crate::log::segment::{Picking, Run, Segment};
 use crate::options::Filter;
 use crate::selector::Selector;
 
 /// Searching for one part of a selector costs about as much as matching this many records.
-const SEARCH_COST: usize = 16;
+pub(crate) const SEARCH_COST: usize = 16;
 
-/// The indexes of a segment's records, sorted by key.
+/// The positions of records, sorted by key. Within one segment, a position is the record's index.
 #[derive(Clone, Debug)]
 pub(crate) struct KeyOrder(Arc<[u32]>);
 
 impl KeyOrder {
     pub(crate) fn of(records: &Records) -> Self {
-        let mut keys = Vec::from_iter(records.iter().map(|it| records.key(it)).zip(0..));
+        Self::sort(records.iter().map(|it| records.key(it)).zip(0..).collect())
+    }
+
+    /// Sorts positions by their keys.
+    pub(crate) fn sort(mut keys: Vec<(&[u8], u32)>) -> Self {
         // This sort is fastest if the keys ascend for long stretches, as in bulk writes.
         keys.sort_by_key(|(key, _)| *key);
         Self(keys.into_iter().map(|(_, index)| index).collect())
+    }
+
+    /// The number of positions.
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
     }
 
     /// The indexes that each part of a selector matches. `None` if a scan costs less than these searches.
@@ -28,11 +38,19 @@ impl KeyOrder {
         records: &'a Records,
         selector: &'a Selector,
     ) -> Option<impl Iterator<Item = &'a [u32]>> {
+        self.search_by(|index| records.key(&records[index as usize]), selector)
+    }
+
+    /// Like [`search`](Self::search). `key` reads the key at a position.
+    pub(crate) fn search_by<'a>(
+        &'a self,
+        key: impl Fn(u32) -> &'a [u8],
+        selector: &'a Selector,
+    ) -> Option<impl Iterator<Item = &'a [u32]>> {
         let parts = selector.as_parts();
-        let key = |index: &u32| records.key(&records[*index as usize]);
         let found = parts.iter().map(move |part| {
-            let rest = &self.0[self.0.partition_point(|it| key(it) < part.start())..];
-            let matches = |index: &u32| part.matches(key(index));
+            let rest = &self.0[count_below(&self.0, &key, part.start())..];
+            let matches = |index: &u32| part.matches(key(*index));
             // The matches are mostly few, so their end is searched from the start.
             let mut beyond = 1;
             while rest.get(beyond - 1).is_some_and(matches) {
@@ -40,7 +58,7 @@ impl KeyOrder {
             }
             &rest[..rest[..rest.len().min(beyond - 1)].partition_point(matches)]
         });
-        (parts.len() * SEARCH_COST <= records.len()).then_some(found)
+        (parts.len() * SEARCH_COST <= self.len()).then_some(found)
     }
 
     /// Like [`Segment::select`], in time that grows with the matches instead of the records.
@@ -58,15 +76,27 @@ impl KeyOrder {
         let mut matches = Vec::from_iter(found.flatten().copied());
         matches.retain(|&it| it as usize >= skip && filter.passes(records[it as usize].kind()));
         matches.sort_unstable();
-        segment.pick(
-            matches
-                .chunk_by(|one, next| one + 1 == *next)
-                .map(|adjacent| {
-                    let start = adjacent[0];
-                    start..start + adjacent.len() as u32
-                }),
-        )
+        Picking::from_sorted(&matches).map(|picking| Run::new(segment, picking))
     }
+}
+
+/// The number of these sorted positions whose key is below `start`.
+///
+/// Reading a key misses the cache several times. Unlike `partition_point`, this search branches, so the CPU starts to read
+/// the next key while it waits.
+fn count_below<'a>(positions: &[u32], key: impl Fn(u32) -> &'a [u8], start: &[u8]) -> usize {
+    let mut low = 0;
+    let mut high = positions.len();
+    while low < high {
+        let middle = low.midpoint(high);
+        if key(positions[middle]) < start {
+            // Keeps the compiler from replacing the branch with a conditional move.
+            low = black_box(middle + 1);
+        } else {
+            high = middle;
+        }
+    }
+    low
 }
 
 #[cfg(not(any(kvwatch_loom, kvwatch_shuttle)))]

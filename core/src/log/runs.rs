@@ -13,11 +13,14 @@ pub(crate) struct Runs {
     first: Option<Run>,
     /// The runs after `first`, so it is empty if `first` is `None`. Boxed, because every watcher
     /// and every queue has a `Runs`.
-    #[expect(
-        clippy::box_collection,
-        reason = "an inline VecDeque is four times as large"
-    )]
-    more: Option<Box<VecDeque<Run>>>,
+    more: Option<Box<More>>,
+}
+
+#[derive(Debug, Default)]
+struct More {
+    runs: VecDeque<Run>,
+    /// The number of events in these runs.
+    events: usize,
 }
 
 pub(crate) type RunsIter<'a> =
@@ -28,12 +31,18 @@ impl Runs {
         self.first.is_none()
     }
 
+    /// The number of events in all runs.
+    pub(crate) fn events(&self) -> usize {
+        let more = self.more.as_ref().map_or(0, |more| more.events);
+        self.first.as_ref().map_or(0, Run::len) + more
+    }
+
     pub(crate) fn front(&self) -> Option<&Run> {
         self.first.as_ref()
     }
 
     pub(crate) fn back(&self) -> Option<&Run> {
-        let more = self.more.as_ref().and_then(|more| more.back());
+        let more = self.more.as_ref().and_then(|more| more.runs.back());
         more.or(self.first.as_ref())
     }
 
@@ -42,16 +51,19 @@ impl Runs {
         if self.first.is_none() {
             self.first = Some(run);
         } else {
-            self.more.get_or_insert_default().push_back(run);
+            let more = self.more.get_or_insert_default();
+            more.events += run.len();
+            more.runs.push_back(run);
         }
     }
 
     pub(crate) fn pop_front(&mut self) -> Option<Run> {
         let next = self.more.as_mut().and_then(|more| {
-            let next = more.pop_front()?;
-            if more.is_empty() {
+            let next = more.runs.pop_front()?;
+            more.events -= next.len();
+            if more.runs.is_empty() {
                 // Rewinds the ring, so that the next runs reuse the same cache lines.
-                more.clear();
+                more.runs.clear();
             }
             Some(next)
         });
@@ -67,7 +79,7 @@ impl Runs {
     }
 
     pub(crate) fn iter(&self) -> RunsIter<'_> {
-        let more = self.more.as_ref().map(|more| more.iter());
+        let more = self.more.as_ref().map(|more| more.runs.iter());
         self.first.iter().chain(more.into_iter().flatten())
     }
 }
@@ -98,7 +110,9 @@ mod tests {
             runs.push_back(run(first + 3));
             assert_eq!(revisions(&runs), [first + 1, first + 2, first + 3]);
             assert_eq!(runs.front().unwrap().first(), first + 1);
+            assert_eq!(runs.events(), 3);
             while runs.pop_front().is_some() {}
+            assert_eq!(runs.events(), 0);
         }
         runs.push_back(run(1));
         assert_eq!(runs.pop_front().unwrap().first(), 1);

@@ -12,22 +12,27 @@
 //! segment can be reused instead of freed.
 
 mod copies;
+mod picks;
+mod shared_runs;
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use crate::change::Revision;
-use crate::log::key_hashes::KeyHashes;
+use crate::log::key_hashes::{KeyHashes, MAX_KEYS, MIN_SEARCHED};
 use crate::log::records::{Record, Records};
 use crate::options::Filter;
 use crate::selector::{Part, Selector};
 pub(crate) use copies::Copies;
+pub(crate) use picks::Picking;
+use picks::Picks;
+pub(crate) use shared_runs::{Selections, SharedRuns};
 
 /// The number of events gathered into one segment, unless one transaction is larger.
 pub(crate) const SEGMENT_EVENTS: usize = 256;
 
-/// The number of records from which a search for one key is faster than a scan.
-const MIN_SEARCHED: usize = 8;
+/// A segment with more events holds a large transaction, or a shared step of the store's log.
+pub(crate) const LARGE_EVENTS: usize = 2 * SEGMENT_EVENTS;
 
 /// An immutable sequence of records with growing revisions.
 #[derive(Clone, Debug)]
@@ -55,7 +60,7 @@ impl Segment {
         }
     }
 
-    /// A clone for the history, whose readers share the work of searching it for single keys.
+    /// A clone for the history, whose readers share the work of searching it for exact keys.
     #[inline]
     pub(crate) fn searchable(&self) -> Self {
         Self {
@@ -91,7 +96,7 @@ impl Segment {
         }))
     }
 
-    /// Like [`select`](Self::select), but faster for one key. Also returns the cost, in scanned records.
+    /// Like [`select`](Self::select), but faster for a few exact keys. Also returns the cost, in scanned records.
     pub(crate) fn search(
         &self,
         filter: Filter,
@@ -99,78 +104,36 @@ impl Segment {
         skip: usize,
     ) -> (Option<Run>, usize) {
         let records = &*self.records;
+        let parts = selector.as_parts();
         // A key that comes first probably fills the segment, and then has few spans to scan.
-        if let [Part::Exact(key)] = selector.as_parts()
-            && let Some(hashes) = &self.key_hashes
-            && *records.key(&records[0]) != **key
+        if let Some(hashes) = &self.key_hashes
+            && parts.len() <= MAX_KEYS
+            && parts.iter().all(|part| matches!(part, Part::Exact(_)))
+            && !selector.matches(records.key(&records[0]))
         {
             let mut cost = hashes.cost(records);
-            let found = hashes
-                .candidates(records, key)
-                .inspect(|_| cost += 1)
-                .filter(|&nth| nth >= skip && filter.passes(records[nth].kind()))
-                .filter(|&nth| *records.key(&records[nth]) == **key);
-            let run = self.pick(found.map(|nth| nth as u32..nth as u32 + 1));
+            let mut found = Vec::new();
+            for key in parts.iter().map(Part::start) {
+                hashes.for_each_candidate(records, key, |nth| {
+                    cost += 1;
+                    let (own, kind) = records.head(&records[nth]);
+                    if nth >= skip && filter.passes(kind) && own == key {
+                        found.push(nth as u32);
+                    }
+                });
+            }
+            found.sort_unstable();
+            let run = Picking::from_sorted(&found).map(|picking| Run::new(self, picking));
             return (run, cost);
         }
         (self.select(filter, selector, skip), records.len())
     }
 
     /// The records of these spans, which ascend.
-    pub(crate) fn pick(&self, mut spans: impl Iterator<Item = Range<u32>>) -> Option<Run> {
+    fn pick(&self, mut spans: impl Iterator<Item = Range<u32>>) -> Option<Run> {
         let mut picking = Picking::new(spans.next()?);
         spans.for_each(|span| picking.add(span));
         Some(Run::new(self, picking))
-    }
-}
-
-/// The records of a segment that a run holds. They are nearly always adjacent, and then need no
-/// allocation.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Picks {
-    Span { start: u32, end: u32 },
-    List(Box<[u32]>),
-}
-
-/// Collects picks in growing order.
-#[derive(Debug)]
-pub(crate) enum Picking {
-    Span { start: u32, end: u32 },
-    List(Vec<u32>),
-}
-
-impl Picking {
-    pub(crate) fn new(span: Range<u32>) -> Self {
-        Self::Span {
-            start: span.start,
-            end: span.end,
-        }
-    }
-
-    /// Adds the records of `span`, which must not start before the span added last. Records that
-    /// are picked already are not added again.
-    pub(crate) fn add(&mut self, span: Range<u32>) {
-        match self {
-            Self::Span { end, .. } if span.end <= *end => {}
-            Self::Span { end, .. } if span.start <= *end => *end = span.end,
-            Self::Span { start, end } => {
-                // Most lists get no third span, and an exact size saves `finish` a reallocation.
-                let mut list = Vec::with_capacity((*start..*end).len() + span.len());
-                list.extend((*start..*end).chain(span));
-                *self = Self::List(list);
-            }
-            Self::List(list) => {
-                let next = list.last().map_or(0, |last| last + 1);
-                list.extend(span.start.max(next)..span.end);
-            }
-        }
-    }
-
-    fn finish(self) -> Picks {
-        match self {
-            Self::Span { start, end } => Picks::Span { start, end },
-            Self::List(list) => Picks::List(list.into()),
-        }
     }
 }
 
@@ -185,14 +148,35 @@ pub(crate) struct Run {
 const SPARSE_FACTOR: usize = 8;
 /// Segments below this size are not worth detaching from. A default queue can hold one per event.
 const MIN_DETACH_BYTES: usize = 2 * 1024;
+/// For fewer records, the search for an equal run takes longer than a copy.
+const MIN_SHARED: usize = 8;
 
 impl Run {
-    #[inline]
+    #[inline(always)]
     pub(crate) fn new(segment: &Segment, picking: Picking) -> Self {
+        Self::from_records(&segment.records, picking)
+    }
+
+    #[inline(always)]
+    pub(crate) fn from_records(records: &Arc<Records>, picking: Picking) -> Self {
         Self {
-            records: Arc::clone(&segment.records),
+            records: Arc::clone(records),
             picks: picking.finish(),
         }
+    }
+
+    /// All of these records.
+    fn whole(records: Arc<Records>) -> Self {
+        let end = records.len() as u32;
+        Self {
+            records,
+            picks: Picks::Span { start: 0, end },
+        }
+    }
+
+    /// Whether a crowd would waste much memory if each watcher had its own copy of this run.
+    pub(crate) fn is_worth_sharing(&self) -> bool {
+        self.records.len() > LARGE_EVENTS && self.len() >= MIN_SHARED
     }
 
     /// Copies a sparse run of at most `max_bytes` out of its segment, so that it does not keep the whole segment
@@ -214,37 +198,13 @@ impl Run {
         own * SPARSE_FACTOR <= self.bytes() && own <= max_bytes
     }
 
-    /// Copies the run into a segment of its own, unless its records are half of the segment or more. This lets
-    /// many watchers share one large transaction.
-    ///
-    /// A copy above `max_bytes` is charged to the `budget` of all watchers, and is made only if the budget
-    /// covers it.
-    fn detach_unless_dense(self, max_bytes: usize, budget: &mut usize) -> Self {
-        if self.len() == self.records.len() {
-            return self;
-        }
-        let own: usize = (0..self.len()).map(|nth| self.bytes_of(nth)).sum();
-        let charge = if own > max_bytes { own } else { 0 };
-        if own >= self.bytes() / 2 || charge > *budget {
-            return self;
-        }
-        *budget -= charge;
-        self.detach()
-    }
-
     /// Copies the run into a segment of its own.
     fn detach(&self) -> Self {
         let count = self.len();
         let mut own = Records::sized_for((0..count).map(|nth| self.record(nth)));
         self.copy_into(&mut own);
         own.set_epoch(self.records.epoch());
-        Self {
-            records: Arc::new(own),
-            picks: Picks::Span {
-                start: 0,
-                end: count as u32,
-            },
-        }
+        Self::whole(Arc::new(own))
     }
 
     pub(crate) fn copy_into(&self, records: &mut Records) {
@@ -482,8 +442,8 @@ mod tests {
     fn run_of_half_its_segment_or_more_is_shared_and_a_smaller_one_detached() {
         let segment = segment(&[1, 1, 1, 1, 1, 1, 1, 1], 1024);
         for (count, shared) in [(8, true), (4, true), (3, false)] {
-            let run =
-                Run::new(&segment, Picking::new(0..count)).detach_unless_dense(usize::MAX, &mut 0);
+            let run = Run::new(&segment, Picking::new(0..count));
+            let run = Copies::default().detach_unless_dense(run, usize::MAX);
             assert_eq!(
                 Arc::ptr_eq(&run.records, &segment.records),
                 shared,
@@ -498,10 +458,14 @@ mod tests {
         let segment = segment(&[1; 100], 8 * 1024);
         let is_copied = |run: Run| !Arc::ptr_eq(&run.records, &segment.records);
         let run = |count| Run::new(&segment, Picking::new(0..count));
-        let (capacity, mut budget) = (64 * 1024, segment.bytes());
-        let mut queue = |count| is_copied(run(count).detach_unless_dense(capacity, &mut budget));
-        assert_eq!((0..50).filter(|_| queue(10)).count(), 10);
-        assert!(queue(7), "this fits into the queue");
+        let capacity = 64 * 1024;
+        let mut copies = Copies::new(&segment);
+        let mut queue = |span| {
+            let run = Run::new(&segment, Picking::new(span));
+            is_copied(copies.detach_unless_dense(run, capacity))
+        };
+        assert_eq!((0..50).filter(|&nth| queue(nth..nth + 10)).count(), 10);
+        assert!(queue(0..7), "this fits into the queue");
         assert!(is_copied(run(7).detach_if_sparse(capacity)));
         assert!(!is_copied(run(10).detach_if_sparse(capacity)));
     }

@@ -315,6 +315,51 @@ fn resumable_from_a_revision_published_before_any_watch() {
     }
 }
 
+/// The publisher lives on, so an event that misses the returning watcher is a deadlock.
+#[test]
+fn reliable_parked_watcher_misses_no_event() {
+    let setups = [
+        (100, true, true),
+        (100, true, false),
+        (100, false, true),
+        (0, false, true),
+    ];
+    for (history, inline, runs) in setups {
+        check(move || {
+            let builder = Builder::new().queue_capacity(1).history_events(history);
+            let (mut publisher, hub, dispatcher) = builder.inline_dispatch(inline).build().unwrap();
+            let mut watcher = hub.watch("k").unwrap();
+            // These steps fill the queue, overflow it, visit it in vain, and park the watcher.
+            for _ in 0..4 {
+                publish(&mut publisher, 1);
+                hub.engine.scheduler.dispatch_all();
+            }
+            let mut idle = Some(dispatcher);
+            let running = idle
+                .take_if(|_| runs)
+                .map(|dispatcher| thread::spawn(|| dispatcher.run()));
+            let watcher = thread::spawn(move || {
+                let mut next = 1;
+                while next <= 7 {
+                    let (first, last) = match watcher.recv() {
+                        Ok(event) => (event.revision(), event.revision()),
+                        Err(RecvError::Lagged(lag)) if history == 0 => (lag.first, lag.last),
+                        Err(error) => panic!("{error}"),
+                    };
+                    assert_eq!(first, next);
+                    next = last + 1;
+                }
+            });
+            publish(&mut publisher, 3);
+            watcher.join().unwrap();
+            drop(publisher);
+            if let Some(running) = running {
+                running.join().unwrap();
+            }
+        });
+    }
+}
+
 #[test]
 fn bookmarkable_waiters_are_not_missed() {
     for history in [0, 100] {

@@ -219,9 +219,10 @@ impl Index {
         }
     }
 
-    /// The number of distinct exact keys.
-    pub(crate) fn keys(&self) -> usize {
-        self.exact.len()
+    /// Whether the index has the exact key of this slot, under any slot.
+    #[inline]
+    pub(crate) fn has_key(&self, slot: Slot, parts: &impl Parts) -> bool {
+        self.exact.len() > 0 && self.exact.has_key(slot, &self.lists, parts)
     }
 }
 
@@ -358,7 +359,7 @@ mod tests {
             }
         }
         assert_eq!(
-            (index.keys(), index.prefix.len(), index.range.len()),
+            (index.exact.len(), index.prefix.len(), index.range.len()),
             (0, 0, 0)
         );
         assert!(index.all.is_none());

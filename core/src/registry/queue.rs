@@ -3,7 +3,8 @@
 //! | mode | the dispatcher | the watcher | left |
 //! | --- | --- | --- | --- |
 //! | live | queues each run, less the records below `next` | takes runs, waits if there are none | to behind, by the dispatcher: a run or a [gap](gaps) does not fit |
-//! | behind | queues nothing | takes the queued runs, then reads on from the history at `next` | to live, by the watcher: `next` is above everything that the history holds, or above a drain's last revision |
+//! | behind | queues nothing | takes the queued runs, then reads on from the history at `next` | to live, by the watcher: `next` is above everything that the history holds, or above a drain's last revision. To parked, by the dispatcher |
+//! | [parked](super::parking) | does not find the queue | the same as behind | to behind, by the watcher, where it would otherwise go live |
 //!
 //! The end is independent of the mode, and any thread can set it. It is set once, unless a close drops events that a
 //! shutdown would have delivered. A watcher reports the end when its queue is empty and its mode is live, so the mode
@@ -58,10 +59,17 @@ pub(crate) struct Queue {
     pub(crate) id: WatcherId,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mode {
+    Live,
+    Behind,
+    Parked,
+}
+
 #[derive(Debug)]
 #[repr(C)]
 struct State {
-    behind: bool,
+    mode: Mode,
     end: End,
     /// Events at or above `next` were dispatched without this watcher, because it ended first.
     cut_off: bool,
@@ -97,6 +105,12 @@ impl Rare {
 }
 
 impl State {
+    /// Whether the watcher is behind or parked.
+    #[inline]
+    fn reads_history(&self) -> bool {
+        self.mode != Mode::Live
+    }
+
     fn rare(&mut self) -> &mut Rare {
         self.rare.get_or_insert_default()
     }
@@ -115,12 +129,12 @@ impl State {
     /// Whether the dispatcher queues for this watcher.
     #[inline]
     fn is_live(&self) -> bool {
-        !self.behind && (self.end == End::NONE || self.is_draining())
+        !self.reads_history() && (self.end == End::NONE || self.is_draining())
     }
 
     /// Called once the last revision of a drain is dispatched. A watcher that is behind reads the rest by itself.
     fn end_drain(&mut self) {
-        if self.is_draining() && !self.behind {
+        if self.is_draining() && !self.reads_history() {
             self.next = self.next.max(self.last() + 1);
         }
         self.cut_off = true;
@@ -138,7 +152,7 @@ impl State {
             return first - 1;
         }
         let own = self.next.saturating_sub(1);
-        if self.behind || self.cut_off {
+        if self.reads_history() || self.cut_off {
             own
         } else {
             own.max(head.min(self.last()))
@@ -147,7 +161,7 @@ impl State {
 
     /// Whether the watcher must read the history, or has a queued gap.
     fn is_behind(&self) -> bool {
-        self.behind || self.first_gap().is_some()
+        self.reads_history() || self.first_gap().is_some()
     }
 
     /// Whether there is nothing to take, nothing to read and no end to report.
@@ -185,6 +199,8 @@ pub(crate) enum Unread {
 #[derive(Debug)]
 pub(crate) struct Advanced {
     pub(crate) went_live: bool,
+    /// Whether the watcher would have gone live if it were not parked.
+    pub(crate) must_unpark: bool,
     /// The watcher must drop the events that it has read after this revision, because it was drained.
     pub(crate) last: Revision,
 }
@@ -246,7 +262,7 @@ impl Queue {
                 events: 0,
                 bytes: 0,
                 next: 0,
-                behind: false,
+                mode: Mode::Live,
                 end: End::NONE,
                 cut_off: false,
                 has_grace: false,
@@ -260,7 +276,7 @@ impl Queue {
     pub(crate) fn start_at(&self, next: Revision, behind: bool) {
         let mut state = self.state.lock();
         state.next = next;
-        state.behind = behind;
+        state.mode = if behind { Mode::Behind } else { Mode::Live };
     }
 
     /// Reads from the memory that [`enqueue`](Self::enqueue) will read.
@@ -274,7 +290,7 @@ impl Queue {
         let mut state = self.state.lock();
         if !state.is_live() {
             return Enqueued {
-                was_behind: state.behind,
+                was_behind: state.reads_history(),
                 ..Enqueued::NOTHING
             };
         }
@@ -302,7 +318,7 @@ impl Queue {
             state.end = End::of(EndReason::Overflow);
             state.cut_off = true;
         } else if overflowed.is_some() {
-            state.behind = true;
+            state.mode = Mode::Behind;
         }
         Enqueued {
             waiter: state.waiter.take(),
@@ -390,7 +406,7 @@ impl Queue {
             state.bytes = 0;
             return Taken::Runs;
         }
-        if state.behind {
+        if state.reads_history() {
             return Taken::Unread(Unread::History(state.next));
         }
         // A step marks its revision as dispatched a moment before it ends the drain.
@@ -462,15 +478,38 @@ impl Queue {
     pub(crate) fn advance(&self, next: Revision, appended: impl Fn() -> Revision) -> Advanced {
         let mut state = self.state.lock();
         let last = state.last();
-        let was_behind = state.behind;
         // Move `next` even if the watcher was closed during the read. It still delivers the events that it has read,
         // so its progress must cover them.
         state.next = state.next.max(next.min(last + 1));
-        state.behind = was_behind && next <= last && appended() >= next;
+        let has_caught_up = state.reads_history() && (next > last || appended() < next);
+        let went_live = has_caught_up && state.mode == Mode::Behind;
+        if went_live {
+            state.mode = Mode::Live;
+        }
         Advanced {
-            went_live: was_behind && !state.behind,
+            went_live,
+            must_unpark: has_caught_up && !went_live,
             last,
         }
+    }
+
+    /// Parks the watcher if it is behind, and returns whether it was. Called under the registry's write lock.
+    pub(super) fn park(&self) -> bool {
+        self.switch(Mode::Behind, Mode::Parked)
+    }
+
+    /// Undoes [`park`](Self::park), and returns whether the watcher was parked. Called under the same lock.
+    pub(super) fn unpark(&self) -> bool {
+        self.switch(Mode::Parked, Mode::Behind)
+    }
+
+    fn switch(&self, from: Mode, to: Mode) -> bool {
+        let mut state = self.state.lock();
+        let switches = state.mode == from;
+        if switches {
+            state.mode = to;
+        }
+        switches
     }
 
     /// The number of queued events that need no read of the store's log first.

@@ -2,17 +2,21 @@
 
 use std::sync::Arc;
 
-use super::{Run, Segment};
+use foldhash::HashMap;
+
+use super::{Picks, Run, Segment};
 
 /// Copies runs out of a segment while it is dispatched, so that queues do not keep the whole segment in memory.
 ///
-/// Watchers of the same keys are dispatched one after the other, and share one copy. Each queue is still charged for
-/// all of it.
+/// Watchers of the same records share one copy. Each queue is still charged for all of it.
 #[derive(Debug, Default)]
 pub(crate) struct Copies {
     /// The bytes that all queues may still copy beyond their capacity.
     budget: usize,
+    /// Watchers of the same keys are mostly dispatched one after the other, so this finds most copies.
     last: Option<Copied>,
+    /// The copies that are [worth sharing](Run::is_worth_sharing), whatever the order of their watchers.
+    large: Option<HashMap<Picks, Run>>,
 }
 
 #[derive(Debug)]
@@ -27,15 +31,20 @@ impl Copies {
             // Beyond the size of the segment, sharing it takes less memory than further copies.
             budget: segment.bytes(),
             last: None,
+            large: None,
         }
     }
 
-    /// Like [`Run::detach`], but reuses the last copy if it has the same records.
+    /// Like [`Run::detach`], but reuses a copy of the same records.
     pub(crate) fn detach(&mut self, run: Run) -> Run {
         if let Some(copy) = self.copy_of(&run) {
             return copy.clone();
         }
         let copy = run.detach();
+        if run.is_worth_sharing() {
+            let large = self.large.get_or_insert_default();
+            large.insert(run.picks.clone(), copy.clone());
+        }
         self.last = Some(Copied {
             original: run,
             copy: copy.clone(),
@@ -52,15 +61,35 @@ impl Copies {
         }
     }
 
-    /// See [`Run::detach_unless_dense`].
+    /// Copies the run, unless its records are half of the segment or more. This lets many watchers share one large
+    /// transaction.
+    ///
+    /// A new copy above `max_bytes` is charged to the budget, and is made only if the budget covers it.
     pub(crate) fn detach_unless_dense(&mut self, run: Run, max_bytes: usize) -> Run {
-        run.detach_unless_dense(max_bytes, &mut self.budget)
+        if run.len() == run.records.len() {
+            return run;
+        }
+        if let Some(copy) = self.copy_of(&run) {
+            return copy.clone();
+        }
+        let own: usize = (0..run.len()).map(|nth| run.bytes_of(nth)).sum();
+        let charge = if own > max_bytes { own } else { 0 };
+        if own >= run.bytes() / 2 || charge > self.budget {
+            return run;
+        }
+        self.budget -= charge;
+        self.detach(run)
     }
 
     fn copy_of(&self, run: &Run) -> Option<&Run> {
         let Copied { original, copy } = self.last.as_ref()?;
+        if !Arc::ptr_eq(&original.records, &run.records) {
+            return None;
+        }
         // The key alone does not decide: a filter, a late start or a full queue changes the picks.
-        let is_same = Arc::ptr_eq(&original.records, &run.records) && original.picks == run.picks;
-        is_same.then_some(copy)
+        if original.picks == run.picks {
+            return Some(copy);
+        }
+        self.large.as_ref()?.get(&run.picks)
     }
 }

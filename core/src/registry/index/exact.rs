@@ -44,6 +44,12 @@ impl KeyTable {
         Some(self.rows.get(index))
     }
 
+    /// Whether the key of this slot has a row.
+    pub(crate) fn has_key(&self, slot: Slot, lists: &PostingLists, parts: &impl Parts) -> bool {
+        let found = self.index_of(parts.bytes(slot), parts.hash(slot), lists, parts);
+        found.is_some()
+    }
+
     fn index_of(
         &self,
         key: &[u8],

@@ -2,7 +2,7 @@
 
 use std::mem;
 
-use super::Queue;
+use super::{Mode, Queue};
 use crate::change::Revision;
 use crate::end::{End, EndReason};
 use crate::log::runs::Runs;
@@ -57,18 +57,18 @@ impl Queue {
     ) -> (Option<Waiter>, Runs) {
         let mut state = self.state.lock();
         let first_dropped = dropped.or(state.first_queued());
-        let drops_events = state.behind || first_dropped.is_some();
+        let drops_events = state.reads_history() || first_dropped.is_some();
         let is_broken = |end: EndReason| drops_events && end.follows_everything();
         if state.end.reason().is_none_or(is_broken) {
             state.end = End::of(EndReason::Closed);
         }
         if let Some(first) = first_dropped {
             state.next = first;
-        } else if !state.behind && !state.cut_off {
+        } else if !state.reads_history() && !state.cut_off {
             state.next = state.next.max(dispatched().min(state.last()) + 1);
         }
         state.cut_off = true;
-        state.behind = false;
+        state.mode = Mode::Live;
         state.events = 0;
         state.bytes = 0;
         let taken = (state.waiter.take(), mem::take(&mut state.runs));

@@ -4,7 +4,7 @@
 //! than the store. They stay live instead: the gap is queued among their runs, and later events follow it. Only a
 //! watcher whose queue is full falls behind, and then finds the gap in the history.
 
-use super::{Queue, State, Taken, Unread};
+use super::{Mode, Queue, State, Taken, Unread};
 use crate::change::Revision;
 use crate::lagged::Lagged;
 use crate::log::runs::Runs;
@@ -122,7 +122,7 @@ impl Queue {
         wakes.push(state.waiter.take());
         let fits = |run: &Run| self.count_fitting(run, 0, &state) == run.len();
         if !difference.as_ref().is_none_or(fits) || !self.push_gap(&mut state, gap) {
-            state.behind = true;
+            state.mode = Mode::Behind;
             state.next = gap.lag.first;
             return true;
         }

@@ -218,7 +218,9 @@ fn isolated_stuck_holder_loses_the_baton() {
 
 #[test]
 fn sparse_events_wait_for_no_holder() {
-    let (mut store, _stuck) = Store::streaming();
+    // The events stay wanted only while the queue accepts them.
+    let mut store = Store::new(Builder::new().queue_capacity(2_000), Mode::Thread);
+    let _stuck = store.start_stream();
     assert!((0..1_000).all(|_| !store.dispatches("k")));
     let dispatched = [(); 200].map(|()| {
         virtual_time::advance(2 * MAX_SPIN);
@@ -267,7 +269,7 @@ fn unwanted_events_delay_no_wanted_one() {
 
 #[test]
 fn forced_dispatches_pile_up_no_rest() {
-    let mut store = Store::new(Builder::new(), Mode::Absent);
+    let mut store = Store::new(Builder::new().queue_capacity(2_000), Mode::Absent);
     let _watcher = store.hub.watch("k").unwrap();
     assert!((0..1_000).all(|_| store.dispatches_in_burst("k")));
     store.hub.engine.scheduler.parker.set_mode(Mode::Thread);

@@ -1,0 +1,144 @@
+//! The memory of a crowd: its parts of a large transaction, and the indexes that its resumes build.
+
+use kvwatch::{Builder, Change, Filter, Selector, WatchOptions, Watcher};
+use kvwatch_tests::HANG;
+
+use crate::{ALONE, HEAP};
+
+const CHANGES: usize = 30_000;
+
+/// A transaction whose changes have the prefix `wanted/` or `other/`.
+fn transaction(is_wanted: fn(usize) -> bool) -> impl Iterator<Item = Change> {
+    (0..CHANGES).map(move |nth| {
+        let prefix = if is_wanted(nth) { "wanted" } else { "other" };
+        Change::put(format!("{prefix}/{nth:08}"), vec![0; 64])
+    })
+}
+
+/// The bytes that are allocated while each watcher holds its part of the transaction.
+fn held_bytes(watchers: usize, is_wanted: fn(usize) -> bool, resumes: bool) -> usize {
+    let start = HEAP.allocated();
+    let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
+    let watch = |nth: usize| {
+        // Neighbours differ, so sharing cannot depend on the order of dispatching.
+        let (selector, filter) = match nth % 4 {
+            0 => (Selector::prefix("wanted/"), Filter::All),
+            1 => (Selector::prefix("wanted/"), Filter::Puts),
+            _ => {
+                let last = Selector::exact(format!("other/{:08}", CHANGES - 1 - nth % 2));
+                (
+                    Selector::any([Selector::prefix("wanted/"), last]),
+                    Filter::All,
+                )
+            }
+        };
+        let options = WatchOptions::new().start_revision(1).filter(filter);
+        hub.watch_with(selector, options).unwrap()
+    };
+    let crowd = || Vec::from_iter((0..watchers).map(watch));
+    let live = (!resumes).then(crowd);
+    publisher
+        .publish_transaction(transaction(is_wanted))
+        .unwrap();
+    publisher.flush(HANG).unwrap();
+    let mut crowd: Vec<Watcher> = live.unwrap_or_else(crowd);
+    let wanted = (0..CHANGES).filter(|nth| is_wanted(*nth)).count();
+    for (nth, watcher) in crowd.iter_mut().enumerate() {
+        assert_eq!(watcher.try_recv().unwrap().key(), b"wanted/00000000");
+        assert_eq!(watcher.len() + 1, wanted + usize::from(nth % 4 > 1));
+    }
+    HEAP.allocated().saturating_sub(start)
+}
+
+fn assert_shared(resumes: bool) {
+    let _alone = ALONE.lock();
+    let parts: [fn(usize) -> bool; 5] = [
+        |nth| nth < CHANGES / 10,
+        |nth| nth < CHANGES / 4,
+        |nth| nth % 10 == 0,
+        |nth| nth % 4 == 0,
+        |nth| nth % 5 < 3,
+    ];
+    for (nth, is_wanted) in parts.into_iter().enumerate() {
+        let [few, many] = [4, 200].map(|watchers| held_bytes(watchers, is_wanted, resumes));
+        assert!(many < few * 5 / 4, "part {nth}: {few} and {many} bytes");
+    }
+}
+
+#[test]
+fn bounded_live_watchers_share_one_copy() {
+    assert_shared(false);
+}
+
+#[test]
+fn bounded_resumed_watchers_share_one_copy() {
+    assert_shared(true);
+}
+
+#[test]
+fn bounded_matching_allocates_no_list_per_watcher() {
+    let _alone = ALONE.lock();
+    let [few, many] = [2, 200].map(|watchers| {
+        let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
+        let watch = |_| hub.watch(Selector::prefix("wanted/")).unwrap();
+        let _crowd = Vec::from_iter((0..watchers).map(watch));
+        let start = HEAP.total_allocated();
+        publisher
+            .publish_transaction(transaction(|nth| nth % 2 == 0))
+            .unwrap();
+        publisher.flush(HANG).unwrap();
+        HEAP.total_allocated() - start
+    });
+    assert!(many < few + 200 * 256, "{few} and {many} bytes");
+}
+
+#[test]
+fn bounded_small_part_keeps_no_whole_transaction() {
+    let _alone = ALONE.lock();
+    let (mut publisher, hub, _dispatcher) = Builder::new().history_events(1).build().unwrap();
+    let options = WatchOptions::new().start_revision(1);
+    let watch = || {
+        hub.watch_with(Selector::prefix("wanted/"), options.clone())
+            .unwrap()
+    };
+    let start = HEAP.allocated();
+    let live = [watch(), watch()];
+    publisher
+        .publish_transaction(transaction(|nth| nth % 100 == 0))
+        .unwrap();
+    publisher.flush(HANG).unwrap();
+    let whole = hub.stats().history.bytes;
+    let mut crowd = [live, [watch(), watch()]];
+    for watcher in crowd.as_flattened_mut() {
+        watcher.try_recv().unwrap();
+    }
+    // This removes the transaction from the history.
+    publisher.publish(Change::put("other", "")).unwrap();
+    publisher.flush(HANG).unwrap();
+    let held = HEAP.allocated().saturating_sub(start);
+    assert!(held < whole / 4, "{held} of {whole} bytes");
+}
+
+#[test]
+fn bounded_history_counts_its_indexes() {
+    const LIMIT: usize = 1 << 20;
+    let _alone = ALONE.lock();
+    let (mut publisher, hub, _dispatcher) = Builder::new().history_bytes(LIMIT).build().unwrap();
+    for _ in 0..300 {
+        let changes = (0..100).map(|nth| Change::put(format!("key/{nth}"), "value"));
+        publisher.publish_transaction(changes).unwrap();
+        publisher.flush(HANG).unwrap();
+    }
+    let history = hub.stats().history;
+    let options = WatchOptions::new().start_revision(history.oldest);
+    let start = HEAP.allocated();
+    for selector in [Selector::exact("quiet"), Selector::prefix("quiet")] {
+        for _ in 0..20 {
+            let mut watcher = hub.watch_with(&selector, options.clone()).unwrap();
+            assert!(watcher.try_recv().is_err());
+        }
+    }
+    let indexes = HEAP.allocated() - start;
+    assert!(indexes > 4 * history.events, "{indexes} bytes");
+    assert!(history.bytes + indexes <= LIMIT, "{history:?}, {indexes}");
+}
