@@ -93,6 +93,9 @@ mod documents {
     #[doc = include_str!("../../docs/library/raft.md")]
     mod raft {}
 
+    #[doc = include_str!("../../docs/library/raft-log.md")]
+    mod raft_log {}
+
     #[doc = include_str!("../../docs/library/reference/redb.md")]
     mod redb_reference {}
 

@@ -1,7 +1,7 @@
 //! Durable watches on RocksDB, for concurrent writers and for a Raft state machine.
 //!
 //! The change log is a column family, written in the same `WriteBatch` as the data. Copy these files into your
-//! store. `docs/library/raft.md` explains them.
+//! store. `docs/library/raft-log.md` explains them.
 
 mod batch;
 mod database;
