@@ -64,7 +64,8 @@
 //! nothing. The mirror therefore gives a read at most the revision that the hub had before it, and applies the events
 //! since then before it shows the view. That view is newer than its revision if the read has a commit whose publish is
 //! still to come, or if the mirror lags again during the read. For exact revisions, pass the store's revision to each
-//! publish. The mirror trusts the store's numbers from the first such publish on.
+//! publish. The mirror trusts the store's numbers from the first such publish on. It trusts them from the start if the
+//! engine belongs to a source, or has sparse revisions or a [`Replay`](crate::Replay) source.
 //!
 //! A view is a persistent map: a change copies only the path to its key. Taking a view costs a short
 //! lock and a reference count. Readers and the driver never wait for each other's work.

@@ -80,8 +80,8 @@ impl Sender {
             spare: Chunk::default(),
             writers: Vec::new(),
         };
-        if keeps_every_change.is_some() {
-            // A store that replays its log has revisions of its own.
+        if keeps_every_change.is_some() || sender.skips.is_sparse {
+            // A store that replays its log, or skips numbers, has revisions of its own.
             sender.note_numbering(Numbering::Store);
         }
         sender
