@@ -72,7 +72,7 @@ fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
         let transaction = database.begin_write()?;
         transaction.open_table(LOG)?.insert(number, job.as_str())?;
         transaction.commit()?;
-        publisher.publish(Change::put(job, ""))?;
+        publisher.publish_transactions([(number, [Change::put(job, "")])])?;
     }
     drop(publisher);
     working.join().expect("the worker does not panic")

@@ -59,8 +59,14 @@ use task::Task;
 /// Clones share the task. Dropping the last clone closes it like [`close`](Self::close), without waiting. If the task is dropped during a
 /// commit, as when the runtime shuts down, watchers end with [`EndReason::Unpublished`].
 ///
-/// A skip shows nothing if revisions are [sparse](crate::Builder::sparse_revisions). Such a store must not let a commit that has timed
-/// out land after a later commit.
+/// # Limits
+///
+/// The task knows the store only by its revision:
+///
+/// - A failover between the read and the commit goes unnoticed if the store is back at the engine's revision when the task next sees it. That
+///   needs a commit that lands and then fails, or [sparse revisions](crate::Builder::sparse_revisions). To rule it out, let the commit refuse a store whose revision
+///   is below [`Hub::revision`].
+/// - With sparse revisions, a skip shows nothing. Such a store must not let a commit that has failed or timed out land after the next read.
 pub struct Committer<E> {
     queue: Arc<CloseOnDrop<E>>,
     hub: Hub,
@@ -71,9 +77,10 @@ impl<E: Send + 'static> Committer<E> {
     ///
     /// - `publisher` must [start](crate::Builder::start_revision) at the store's last commit.
     /// - `read_revision` returns the revision of the store's last commit. Read it where you write, because a replica that
-    ///   is behind would cause a reset. It should wait for a running commit, so that `close` cannot miss a commit that has
+    ///   is behind would cause a reset. It must wait for a running commit, or it could miss a commit that has
     ///   reported an error.
-    /// - `timeout` limits each read and each commit, and is the pause between two reads while idle.
+    /// - `timeout` limits each read and each commit, and is the pause between two reads while idle. It does not limit the wait for
+    ///   earlier commits.
     /// - `sleep` is your runtime's timer, such as `tokio::time::sleep`.
     #[must_use = "nothing is committed unless the task runs"]
     pub fn new<R, S>(
@@ -98,9 +105,9 @@ impl<E: Send + 'static> Committer<E> {
     /// Runs `commit` after all earlier commits, publishes its transactions, and returns the last published revision.
     ///
     /// `commit` returns each transaction with the store's revision, as for [`Publisher::publish_transactions`]. If it has
-    /// committed nothing, it returns no transaction.
+    /// committed nothing, it must return no transaction: a revision that is already published counts as a rollback, and resets the engine.
     ///
-    /// Cancel safe: a commit that has begun is finished and published. One that has not begun is dropped at once, and never runs.
+    /// Cancel safe: a commit that has begun is finished and published. One that has not begun never runs, and is freed.
     ///
     /// # Errors
     /// See [`CommitError`].
@@ -132,7 +139,7 @@ impl<E: Send + 'static> Committer<E> {
     }
 
     /// Refuses further commits, waits for the earlier ones, and ends the watchers. Returns the reason with which they
-    /// end: [`EndReason::Unpublished`] if the store cannot be read, or a commit that has timed out may still land.
+    /// end: [`EndReason::Unpublished`] if the store cannot be read, or a commit has timed out since the last successful one, and may still land.
     ///
     /// Cancel safe: after the first poll, the task finishes the shutdown by itself.
     pub async fn close(&self) -> EndReason {

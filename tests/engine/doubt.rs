@@ -5,7 +5,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use futures::FutureExt;
 use kvwatch::EndReason::{ShutDown, Unpublished};
-use kvwatch::{Builder, Change, Lossy, Publisher, Revision};
+use kvwatch::{
+    Builder, Change, Lossy, Publisher, Replay, ReplayError, ReplayRequest, Replayed, Revision,
+};
 use kvwatch_tests::Received::{End, Event, Lag};
 use kvwatch_tests::{HANG, Received, inline_engine, lost, put, received};
 
@@ -197,5 +199,42 @@ fn reliable_cancelled_publish_is_a_lag_at_once() {
         cancel(&mut publisher);
         assert_eq!(received(&mut watcher), [Lag(1, 1)]);
         assert_eq!(publisher.publish(put("k")).unwrap(), 2);
+    }
+}
+
+struct EmptyLog;
+
+impl Replay for EmptyLog {
+    fn oldest(&self) -> Revision {
+        1
+    }
+
+    fn read(&self, request: ReplayRequest<'_>) -> Result<Replayed, ReplayError> {
+        let (transactions, upto) = (Vec::new(), request.to);
+        Ok(Replayed { transactions, upto })
+    }
+}
+
+/// A guessed revision would shift every later event against the log, and a resume would skip one.
+#[test]
+fn engine_guesses_no_revision_of_a_log() {
+    let publishes: [fn(&mut Publisher); 5] = [
+        |publisher| _ = publisher.publish(put("k")).unwrap_err(),
+        |publisher| _ = publisher.publish_lossy(put("k")).unwrap_err(),
+        |publisher| _ = publisher.publish_transaction([put("k")]).unwrap_err(),
+        |publisher| _ = publisher.draft().put("k", "v").publish().unwrap_err(),
+        |publisher| drop(publisher.publish_async(put("k"))),
+    ];
+    for publish in publishes {
+        let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new().replay(EmptyLog));
+        let mut watcher = hub.watch("k").unwrap();
+        drop(publisher.reserve().unwrap());
+        publisher.lost(0).unwrap();
+        publisher.publish(put("k")).unwrap();
+        drop(publisher.reserve().unwrap());
+        publish(&mut publisher);
+        publisher.close(HANG).unwrap();
+        assert_eq!(received(&mut watcher), [Event(1), End(Unpublished)]);
+        assert_eq!(publisher.revision(), 1);
     }
 }

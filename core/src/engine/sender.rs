@@ -21,6 +21,7 @@ use crate::error::{PublishError, PublishErrorKind};
 use crate::lagged::{LagReason, Lagged};
 use crate::options::Writer;
 use crate::replay::Replay;
+use crate::sync::trace::emit;
 use crate::sync::wait::Waiter;
 
 /// How long a publish waits for capacity.
@@ -107,6 +108,19 @@ impl Sender {
         self.last + 1 + Revision::from(self.skips.is_in_doubt)
     }
 
+    /// Ends the engine if it would have to guess the revision of a replay source. Only the store knows whether a write in
+    /// doubt has used a number. After a wrong guess, a resume from the log would skip or repeat an event.
+    #[inline(always)]
+    fn close_if_unnumberable(&mut self) {
+        if self.skips.is_in_doubt && self.engine.pipeline().config.replay.is_open() {
+            emit!(
+                error,
+                "a write has ended without a publish, so the next revision of the replay source is unknown, and the engine ends. Pass the store's revisions to `publish_transactions`, or call `Permit::abort` if a write commits nothing"
+            );
+            self.close(EndReason::Unpublished);
+        }
+    }
+
     /// Publishes one change.
     ///
     /// The instruction count limits the speed of publishing, so common steps are inlined and rare steps are not.
@@ -115,6 +129,7 @@ impl Sender {
         change: Change,
         wait: WaitPolicy,
     ) -> Result<Revision, PublishError<Change>> {
+        self.close_if_unnumberable();
         let reserved = self
             .next()
             .and_then(|next| self.reserve(wait).map(|()| next));
@@ -189,10 +204,12 @@ impl Sender {
         chunk: &mut Chunk,
         wait: WaitPolicy,
     ) -> Result<Revision, PublishErrorKind> {
+        if chunk.len() > 0 {
+            self.close_if_unnumberable();
+            self.note_numbering(Numbering::EngineForChanges);
+        }
         if chunk.records.len() > 1 {
             self.note_numbering(Numbering::EngineForTransactions);
-        } else if chunk.len() > 0 {
-            self.note_numbering(Numbering::EngineForChanges);
         }
         self.send_chunk(chunk, wait)
     }

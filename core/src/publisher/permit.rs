@@ -34,6 +34,7 @@ use crate::error::{Entries, PublishError};
 /// | next comes | watchers get |
 /// | --- | --- |
 /// | a publish that the engine numbers | a lag, which uses up a revision |
+/// | the same, with a [`Replay`](crate::Replay) source | the end [`EndReason::Unpublished`], because the engine cannot know the log's next revision |
 /// | a publish of the store's own revision | a lag if it skips a number, even with sparse revisions |
 /// | [`Publisher::lost`] with the store's last revision | a lag if that revision is unpublished |
 /// | a shutdown | the end [`EndReason::Unpublished`] |

@@ -60,6 +60,7 @@ impl Sender {
     /// Reports a commit that the engine has not numbered yet as lost.
     #[cold]
     pub(crate) fn lose_unnumbered(&mut self) {
+        self.close_if_unnumberable();
         self.note_numbering(Numbering::EngineForChanges);
         // A stopped engine has nobody to tell.
         let _ = self.lose(self.next_assigned());
