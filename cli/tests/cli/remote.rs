@@ -125,7 +125,7 @@ fn logs_in_to_etcd_as_etcdctl_does() {
     let directory = Directory::new();
     directory.write("users", "ada:secret");
     let mut options = ServerOptions::new(directory.path("store"));
-    options.args.user_file = Some(directory.path("users"));
+    options.user_file = Some(directory.path("users"));
     let (_etcd, address) = etcd::start(options);
     let line = format!("tail etcd://{address} --state");
     assert_eq!(directory.status(&line), Some(1));
@@ -146,9 +146,9 @@ fn reads_etcd_certificates_as_etcdctl_does() {
         directory.write(&format!("{name}.key"), &made.signing_key.serialize_pem());
     }
     let mut options = ServerOptions::new(directory.path("store"));
-    options.args.cert = Some(directory.path("server.pem"));
-    options.args.key = Some(directory.path("server.key"));
-    options.args.client_ca = Some(directory.path("client.pem"));
+    options.cert = Some(directory.path("server.pem"));
+    options.key = Some(directory.path("server.key"));
+    options.client_ca = Some(directory.path("client.pem"));
     let (_etcd, address) = etcd::start(options);
     let line = format!("ETCDCTL_CACERT=server.pem tail etcds://{address} --state");
     assert_eq!(directory.status(&line), Some(1));

@@ -10,7 +10,7 @@ use super::process::HANG;
 
 /// Serves on a free port until the runtime is dropped. Returns the address.
 pub(crate) fn start(mut options: ServerOptions) -> (Runtime, String) {
-    options.args.listen = "127.0.0.1:0".parse().unwrap();
+    options.listen = vec!["127.0.0.1:0".parse().unwrap()];
     let (listening, address) = mpsc::channel();
     let listening = move |addresses: &[ListenAddress]| {
         listening.send(addresses[0].socket_address()).unwrap();
