@@ -63,9 +63,8 @@ use task::Task;
 ///
 /// The task knows the store only by its revision:
 ///
-/// - A failover between the read and the commit goes unnoticed if the store is back at the engine's revision when the task next sees it. That
-///   needs a commit that lands and then fails, or [sparse revisions](crate::Builder::sparse_revisions). To rule it out, let the commit refuse a store whose revision
-///   is below [`Hub::revision`].
+/// - After a failover, new commits can bring the store back to the engine's revision before the task looks. If the store can fail over,
+///   let `read_revision` return 0 once its timeline or term has changed, as [the guide](crate::guide::writers#in-async-code) shows.
 /// - With sparse revisions, a skip shows nothing. Such a store must not let a commit that has failed or timed out land after the next read.
 pub struct Committer<E> {
     queue: Arc<CloseOnDrop<E>>,
@@ -84,7 +83,7 @@ impl<E: Send + 'static> Committer<E> {
     /// - `sleep` is your runtime's timer, such as `tokio::time::sleep`.
     #[must_use = "nothing is committed unless the task runs"]
     pub fn new<R, S>(
-        publisher: Publisher,
+        mut publisher: Publisher,
         read_revision: impl FnMut() -> R,
         timeout: Duration,
         sleep: impl Fn(Duration) -> S,
@@ -93,6 +92,8 @@ impl<E: Send + 'static> Committer<E> {
         R: Future<Output = Result<Revision, E>>,
         S: Future,
     {
+        // This tells mirrors that the store chooses the revisions. The task reports an engine that has ended.
+        _ = publisher.publish_transactions(Entries::new());
         let queue = Arc::new(Queue::default());
         let committer = Self {
             queue: Arc::new(CloseOnDrop(Arc::clone(&queue))),

@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures::{FutureExt, join};
 use kvwatch::EndReason::{ShutDown, SourceReset, Unpublished};
 use kvwatch::errors::CommitError;
+use kvwatch::mirror::{Mirror, Snapshot, SnapshotRequest};
 use kvwatch::{
     Builder, Change, Committer, Entries, Hub, Revision, Selector, WatchError, WatchOptions, Watcher,
 };
@@ -124,6 +125,29 @@ async fn failover_between_read_and_commit_resets_the_engine() {
     store.write(put("lost")).await.unwrap();
     store.write(put("failover")).await.unwrap_err();
     assert_eq!(hub.ended().await, SourceReset);
+}
+
+#[tokio::test(start_paused = true)]
+async fn failover_that_reuses_revisions_resets_the_engine() {
+    let (store, hub, _watcher) = open().await;
+    store.write(put("lost")).await.unwrap();
+    store.database.fail_over_to(0);
+    store
+        .database
+        .commit(&put("of another writer"))
+        .await
+        .unwrap();
+    store.write(put("refused")).await.unwrap_err();
+    assert_eq!(hub.ended().await, SourceReset);
+}
+
+#[tokio::test(start_paused = true)]
+async fn mirror_trusts_a_read_during_the_first_commit() {
+    let (_store, hub, _watcher) = open().await;
+    let read = |_: SnapshotRequest| Ok::<_, Error>(Snapshot::at(1));
+    let (mirror, mut driver) = Mirror::watch(&hub, Selector::all(), read).unwrap();
+    driver.step().unwrap();
+    assert_eq!(mirror.view().unwrap().revision(), 1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,7 +1,7 @@
 //! A database whose commit misbehaves as its key says.
 
 use std::future::pending;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use super::{Error, TIMEOUT};
 pub(super) struct Database {
     /// The key of each commit.
     log: Arc<Mutex<Vec<Bytes>>>,
+    timeline: Arc<AtomicU32>,
     /// How much each commit raises the revision.
     step: Revision,
     /// The lock on the revision's row, which a commit holds until it lands.
@@ -81,6 +82,17 @@ impl Database {
         self.round_trip().await;
         drop(self.row.lock().await);
         Ok(self.last())
+    }
+
+    pub(super) async fn position(self) -> Result<(u32, Revision), Error> {
+        let revision = self.clone().revision().await?;
+        Ok((self.timeline.load(Relaxed), revision))
+    }
+
+    /// Promotes a standby that has only these commits.
+    pub(super) fn fail_over_to(&self, commits: usize) {
+        self.roll_back_to(commits);
+        self.timeline.fetch_add(1, Relaxed);
     }
 
     pub(super) async fn wait_for_revision(&self, revision: Revision) {

@@ -8,10 +8,17 @@ struct Store {
 
 impl Store {
     async fn open(database: Database) -> Result<(Self, Hub), Error> {
-        let last = timeout(TIMEOUT, database.clone().revision()).await??;
+        let (timeline, last) = timeout(TIMEOUT, database.clone().position()).await??;
         let (publisher, hub) = Builder::new().start_revision(last).spawn()?;
         let reader = database.clone();
-        let read_revision = move || reader.clone().revision();
+        let read_revision = move || {
+            let position = reader.clone().position();
+            async move {
+                let (current, revision) = position.await?;
+                // After a failover, the same revision may name another commit. 0 resets the engine.
+                Ok(if current == timeline { revision } else { 0 })
+            }
+        };
         let (committer, task) = Committer::new(publisher, read_revision, TIMEOUT, sleep);
         tokio::spawn(task);
         Ok((Self { database, committer }, hub))
