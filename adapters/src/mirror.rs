@@ -63,9 +63,12 @@
 //! If the engine assigns the revisions, the store may count ahead of it, for example after a commit that published
 //! nothing. The mirror therefore gives a read at most the revision that the hub had before it, and applies the events
 //! since then before it shows the view. That view is newer than its revision if the read has a commit whose publish is
-//! still to come, or if the mirror lags again during the read. For exact revisions, pass the store's revision to each
-//! publish. The mirror trusts the store's numbers from the first such publish on. It trusts them from the start if the
-//! engine belongs to a source, or has sparse revisions or a [`Replay`](crate::Replay) source.
+//! still to come, or if the mirror lags again during the read. Publish each commit before the next one begins: if two
+//! commits wait in a queue during a read, the mirror briefly shows the first one's values over the second one's.
+//!
+//! For exact revisions, pass the store's revision to each publish. The mirror trusts the store's numbers from the first
+//! call of `publish_transactions` on. If a mirror may start during the engine's first commit, make that call earlier, without
+//! transactions. Sources, committers, sparse revisions and a [`Replay`](crate::Replay) source are trusted from the start.
 //!
 //! A view is a persistent map: a change copies only the path to its key. Taking a view costs a short
 //! lock and a reference count. Readers and the driver never wait for each other's work.

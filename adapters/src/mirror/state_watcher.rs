@@ -46,7 +46,8 @@ pub enum StateEvent {
 /// Delivers the state of some keys, and then each change to them in order. Returned by
 /// [`Mirror::watch_state`].
 ///
-/// No change is lost or repeated between the state and the changes. After missed events, the watcher
+/// No change is lost between the state and the changes. None is repeated, unless the engine assigns the revisions and the
+/// mirror has [read a commit before its publish](crate::mirror#what-readers-see). After missed events, the watcher
 /// delivers the whole state again instead of an error. [`View::diff`] finds the changed keys.
 ///
 /// - **Lagging:** a slow consumer delays nobody, and catches up from the history. If the history no
