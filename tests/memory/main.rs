@@ -248,7 +248,7 @@ fn bounded_memory_holds_what_its_bounds_say_when_nobody_watches() {
         );
         assert!(peak < 40 * MIB + ABOVE_BOUNDS, "{peak}");
         publisher.close(HANG).unwrap();
-        drop(hub);
+        drop((publisher, hub));
         eventually("everything is freed", || HEAP.allocated() <= start + SLACK);
     }
 }
@@ -315,7 +315,7 @@ fn bounded_large_transaction_is_shared_by_all_of_its_watchers() {
             peak / MIB
         );
         publisher.close(HANG).unwrap();
-        drop((watchers, hub));
+        drop((watchers, publisher, hub));
         eventually("everything is freed", || HEAP.allocated() <= start + SLACK);
         peak
     };
