@@ -97,15 +97,15 @@ impl Covered {
 #[derive(Debug, Default)]
 pub(crate) struct HistoryCursor {
     entry: u64,
-    /// The watcher must read the store's log up to this revision, however far dispatching is. Without a history, the
-    /// publisher did not send the events that no watcher wanted.
-    unsent_up_to: Revision,
     /// Boxed, because few watchers need it.
     rare: Option<Box<Rare>>,
 }
 
 #[derive(Debug, Default)]
 struct Rare {
+    /// The watcher must read the store's log up to this revision, however far dispatching is. Without a history, the
+    /// publisher did not send the events that no watcher wanted.
+    unsent_up_to: Revision,
     /// Held while the watcher reads from the store.
     log_reader: Option<LogReader>,
     /// The last lag that heals.
@@ -116,9 +116,13 @@ struct Rare {
 
 impl HistoryCursor {
     pub(crate) fn new(unsent_up_to: Revision) -> Self {
-        Self {
+        let rare = Rare {
             unsent_up_to,
-            ..Self::default()
+            ..Rare::default()
+        };
+        Self {
+            entry: 0,
+            rare: Some(Box::new(rare)),
         }
     }
 
@@ -147,7 +151,7 @@ impl HistoryCursor {
     fn leave_log(&mut self) {
         if let Some(rare) = &mut self.rare {
             rare.log_reader = None;
-            if rare.healing.is_none() && rare.selections.is_none() {
+            if rare.healing.is_none() && rare.selections.is_none() && rare.unsent_up_to == 0 {
                 self.rare = None;
             }
         }
@@ -223,13 +227,16 @@ impl HistoryCursor {
         let unread = if covered.is_large {
             Revision::MAX
         } else {
-            self.unsent_up_to
+            self.rare.as_ref().map_or(0, |rare| rare.unsent_up_to)
         };
         let appended = || engine.pipeline().revisions.appended().max(unread);
         let Advanced {
             went_live, last, ..
         } = reading.advance(next, appended);
         if went_live {
+            if let Some(rare) = &mut self.rare {
+                rare.unsent_up_to = 0;
+            }
             self.leave_log();
             engine.pipeline().counters.caught_up.add(1);
             emit!(debug, watcher = %queue.id, revision = covered.upto, "watcher caught up");
