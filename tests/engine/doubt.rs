@@ -238,3 +238,14 @@ fn engine_guesses_no_revision_of_a_log() {
         assert_eq!(publisher.revision(), 1);
     }
 }
+
+/// A `select!` may retry the change, which then has only one revision in the log.
+#[test]
+fn cancelled_publish_uses_no_revision_of_a_log() {
+    let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new().replay(EmptyLog));
+    let mut watcher = hub.watch("k").unwrap();
+    drop(publisher.publish_async(put("k")));
+    publisher.publish(put("k")).unwrap_err();
+    publisher.close(HANG).unwrap_err();
+    assert_eq!(received(&mut watcher), [End(Unpublished)]);
+}

@@ -108,11 +108,11 @@ impl Sender {
         self.last + 1 + Revision::from(self.skips.is_in_doubt)
     }
 
-    /// Ends the engine if it would have to guess the revision of a replay source. Only the store knows whether a write in
-    /// doubt has used a number. After a wrong guess, a resume from the log would skip or repeat an event.
-    #[inline(always)]
-    fn close_if_unnumberable(&mut self) {
-        if self.skips.is_in_doubt && self.engine.pipeline().config.replay.is_open() {
+    /// Call it before the engine uses up a revision for a write that may not have one in the store. With a replay source
+    /// it ends the engine instead: after a wrong guess, a resume from the log would skip or repeat an event.
+    #[cold]
+    fn close_if_replaying(&mut self) {
+        if self.engine.pipeline().config.replay.is_open() {
             emit!(
                 error,
                 "a write has ended without a publish, so the next revision of the replay source is unknown, and the engine ends. Pass the store's revisions to `publish_transactions`, or call `Permit::abort` if a write commits nothing"
@@ -129,7 +129,9 @@ impl Sender {
         change: Change,
         wait: WaitPolicy,
     ) -> Result<Revision, PublishError<Change>> {
-        self.close_if_unnumberable();
+        if self.skips.is_in_doubt {
+            self.close_if_replaying();
+        }
         let reserved = self
             .next()
             .and_then(|next| self.reserve(wait).map(|()| next));
@@ -205,7 +207,9 @@ impl Sender {
         wait: WaitPolicy,
     ) -> Result<Revision, PublishErrorKind> {
         if chunk.len() > 0 {
-            self.close_if_unnumberable();
+            if self.skips.is_in_doubt {
+                self.close_if_replaying();
+            }
             self.note_numbering(Numbering::EngineForChanges);
         }
         if chunk.records.len() > 1 {

@@ -26,7 +26,8 @@ use crate::sync::unwind::catch_panic;
 /// use a [`Committer`](https://docs.rs/kvwatch/latest/kvwatch/struct.Committer.html).
 ///
 /// A publish takes effect in the final poll of its future. Dropping the future earlier, as `select!` does, publishes nothing
-/// and drops the changes. If the engine numbers the revisions, watchers get a lag at once. If the store numbers them, it may
+/// and drops the changes. If the engine numbers the revisions, watchers get a lag at once, and an engine with a
+/// [`Replay`](crate::Replay) source ends with [`EndReason::Unpublished`]. If the store numbers them, it may
 /// retry. A publish that skips them reports them as [lost](Self::lost), and a shutdown ends the watchers with [`EndReason::Unpublished`].
 impl Publisher {
     /// Waits for capacity for one message. Publishing through the [`Permit`] then does not wait.

@@ -60,7 +60,7 @@ impl Sender {
     /// Reports a commit that the engine has not numbered yet as lost.
     #[cold]
     pub(crate) fn lose_unnumbered(&mut self) {
-        self.close_if_unnumberable();
+        self.close_if_replaying();
         self.note_numbering(Numbering::EngineForChanges);
         // A stopped engine has nobody to tell.
         let _ = self.lose(self.next_assigned());
