@@ -64,7 +64,7 @@ use task::Task;
 /// The task knows the store only by its revision:
 ///
 /// - After a failover, new commits can bring the store back to the engine's revision before the task looks. If the store can fail over,
-///   let `read_revision` return 0 once its timeline or term has changed, as [the guide](crate::guide::writers#in-async-code) shows.
+///   start it at revision 1, and let `read_revision` return 0 once its timeline or term has changed, as [the guide](crate::guide::writers#in-async-code) shows.
 /// - With sparse revisions, a skip shows nothing. Such a store must not let a commit that has failed or timed out land after the next read.
 pub struct Committer<E> {
     queue: Arc<CloseOnDrop<E>>,

@@ -67,8 +67,8 @@
 //! commits wait in a queue during a read, the mirror briefly shows the first one's values over the second one's.
 //!
 //! For exact revisions, pass the store's revision to each publish. The mirror trusts the store's numbers from the first
-//! call of `publish_transactions` on. If a mirror may start during the engine's first commit, make that call earlier, without
-//! transactions. Sources, committers, sparse revisions and a [`Replay`](crate::Replay) source are trusted from the start.
+//! call of `publish_transactions` on. If a mirror may start during the engine's first commit, call
+//! `publish_transactions(publishing::Entries::new())` before. Sources, committers, sparse revisions and a [`Replay`](crate::Replay) source are trusted from the start.
 //!
 //! A view is a persistent map: a change copies only the path to its key. Taking a view costs a short
 //! lock and a reference count. Readers and the driver never wait for each other's work.
