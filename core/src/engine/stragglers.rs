@@ -24,7 +24,7 @@ pub(crate) struct Stragglers {
     slots: Vec<Slot>,
     /// The number of parts in their selectors.
     parts: usize,
-    /// The visits in vain since watchers were last parked.
+    /// The visits in vain, less the cost of all parking so far.
     visits: usize,
 }
 
@@ -47,10 +47,11 @@ impl Stragglers {
         interest: &Interest,
         hasher: &KeyHasher,
     ) {
-        let parts = mem::take(&mut self.parts);
+        let cost = (mem::take(&mut self.parts) + LOCK_PARTS) * VISITS_PER_PART;
         // The models publish few events, so they park at once.
-        if cfg!(kvwatch_shuttle) || self.visits >= (parts + LOCK_PARTS) * VISITS_PER_PART {
-            self.visits = 0;
+        if cfg!(kvwatch_shuttle) || self.visits >= cost {
+            // The remaining visits may be those of a crowd on another key, which one straggler must not use up.
+            self.visits = self.visits.saturating_sub(cost);
             // Races with watchers that have caught up or left since the match. `park` checks each slot again.
             let mut registry = registry.write();
             for &watcher in &self.slots {

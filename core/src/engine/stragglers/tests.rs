@@ -67,6 +67,21 @@ fn isolated_dispatching_visits_no_stalled_watcher() {
 }
 
 #[test]
+fn isolated_other_stragglers_delay_no_parking() {
+    let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
+    let watch = |_| hub.watch_with("k", WatchOptions::new().capacity(1));
+    let _crowd = Vec::from_iter((0..200).map(watch).map(Result::unwrap));
+    for _ in 0..10 {
+        publish(&mut publisher, &hub, 5);
+        let options = WatchOptions::new().start_revision(1);
+        let _resumed = hub.watch_with("z", options).unwrap();
+        publisher.publish(Change::put("z", "v")).unwrap();
+        hub.engine.scheduler.dispatch_all();
+    }
+    assert_eq!(visits(&hub), 0);
+}
+
+#[test]
 fn clean_stalled_watchers_count_until_they_end() {
     let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
     let pipeline = hub.engine.pipeline();
