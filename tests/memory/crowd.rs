@@ -120,6 +120,31 @@ fn bounded_small_part_keeps_no_whole_transaction() {
 }
 
 #[test]
+fn bounded_stalled_watcher_keeps_no_lists_of_others() {
+    let _alone = ALONE.lock();
+    let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
+    let changes = transaction(|nth| nth % 2 == 0);
+    publisher.publish_transaction(changes).unwrap();
+    publisher.flush(HANG).unwrap();
+    let resume = |end: usize| {
+        let keys = Selector::range("wanted/".to_owned()..format!("wanted/{end:08}"));
+        let options = WatchOptions::new().start_revision(1);
+        let mut watcher = hub.watch_with(keys, options).unwrap();
+        watcher.try_recv().unwrap();
+        watcher
+    };
+    let _stalled = resume(20);
+    // These resumes build the indexes.
+    (0..50).for_each(|_| drop(resume(CHANGES)));
+    let start = HEAP.allocated();
+    let crowd = Vec::from_iter((0..100).map(|nth| resume(CHANGES - 2 * nth)));
+    let of_crowd = HEAP.allocated() - start;
+    drop(crowd);
+    let held = HEAP.allocated().saturating_sub(start);
+    assert!(held < of_crowd / 10, "{held} of {of_crowd} bytes");
+}
+
+#[test]
 fn bounded_history_counts_its_indexes() {
     const LIMIT: usize = 1 << 20;
     let _alone = ALONE.lock();

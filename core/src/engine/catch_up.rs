@@ -111,7 +111,7 @@ struct Rare {
     /// The last lag that heals.
     healing: Option<Lagged>,
     /// Lets other watchers share the last run that this one has read from a large segment.
-    selections: Option<Arc<Selections>>,
+    selections: Option<Selections>,
 }
 
 impl HistoryCursor {
