@@ -115,7 +115,7 @@ impl Sender {
         if self.engine.pipeline().config.replay.is_open() {
             emit!(
                 error,
-                "a write has ended without a publish, so the next revision of the replay source is unknown, and the engine ends. Pass the store's revisions to `publish_transactions`, or call `Permit::abort` if a write commits nothing"
+                "a write has ended without a publish, so the next revision of the replay source is unknown, and the engine ends. Pass the store's revisions to `publish_transactions`. Or wait with `reserve_async`, and call `Permit::abort` if a write commits nothing"
             );
             self.close(EndReason::Unpublished);
         }

@@ -50,7 +50,7 @@ impl Stragglers {
         let cost = (mem::take(&mut self.parts) + LOCK_PARTS) * VISITS_PER_PART;
         // The models publish few events, so they park at once.
         if cfg!(kvwatch_shuttle) || self.visits >= cost {
-            // The remaining visits may be those of a crowd on another key, which one straggler must not use up.
+            // The remaining visits may be those of a crowd on another key, so a straggler uses up only its own cost.
             self.visits = self.visits.saturating_sub(cost);
             // Races with watchers that have caught up or left since the match. `park` checks each slot again.
             let mut registry = registry.write();

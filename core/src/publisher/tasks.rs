@@ -26,8 +26,8 @@ use crate::sync::unwind::catch_panic;
 /// use a [`Committer`](https://docs.rs/kvwatch/latest/kvwatch/struct.Committer.html).
 ///
 /// A publish takes effect in the final poll of its future. Dropping the future earlier, as `select!` does, publishes nothing
-/// and drops the changes. If the engine numbers the revisions, watchers get a lag at once, and an engine with a
-/// [`Replay`](crate::Replay) source ends with [`EndReason::Unpublished`]. If the store numbers them, it may
+/// and drops the changes. If the engine numbers the revisions, watchers get a lag at once. An engine with a
+/// [`Replay`](crate::Replay) source ends with [`EndReason::Unpublished`] instead. If the store numbers them, it may
 /// retry. A publish that skips them reports them as [lost](Self::lost), and a shutdown ends the watchers with [`EndReason::Unpublished`].
 impl Publisher {
     /// Waits for capacity for one message. Publishing through the [`Permit`] then does not wait.
@@ -65,8 +65,8 @@ impl Publisher {
 
     /// The async version of [`publish`](Self::publish).
     ///
-    /// If the future is dropped before it completes, watchers get a lag in place of the change. To wait for capacity in
-    /// a `select!`, call [`reserve_async`](Self::reserve_async) there.
+    /// If the future is dropped before it completes, watchers get [a lag or an end](Self#publishing-from-async-tasks) in place of the change.
+    /// To wait for capacity in a `select!`, call [`reserve_async`](Self::reserve_async) there.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -95,7 +95,7 @@ impl Publisher {
 
     /// The async version of [`publish_transaction`](Self::publish_transaction).
     ///
-    /// If the future is dropped before it completes, watchers get a lag in place of the changes.
+    /// If the future is dropped before it completes, watchers get [a lag or an end](Self#publishing-from-async-tasks) in place of the changes.
     ///
     /// # Errors
     /// As [`publish_transaction`](Self::publish_transaction). The error returns the changes.
