@@ -79,7 +79,8 @@ mod tests {
 
     /// Offers a state before the puts of `a` and `b` at revisions 1 and 3. Returns whether the copy ends up sharing it.
     fn shares(offered: &Snapshot) -> bool {
-        let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
+        let builder = Builder::new().sparse_revisions(true);
+        let (mut publisher, hub, _dispatcher) = builder.build().unwrap();
         let mut watcher = hub.watch(Selector::all()).unwrap();
         let mut copy = RowCopy::new(View::default());
         copy.offer(Some(offered.clone().into_view()));
