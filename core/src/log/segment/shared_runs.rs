@@ -13,7 +13,9 @@ use crate::sync::Mutex;
 
 /// The large segments that watchers are reading. It keeps neither a segment nor its selections in memory.
 #[derive(Debug, Default)]
-pub(crate) struct SharedRuns(Mutex<Vec<(Weak<Records>, Weak<Mutex<Table>>)>>);
+pub(crate) struct SharedRuns(Mutex<Vec<(Weak<Records>, WeakTable)>>);
+
+type WeakTable = Weak<Mutex<Table>>;
 
 impl SharedRuns {
     /// The selections from this run's segment. They last as long as any caller holds them.
