@@ -233,6 +233,9 @@ class ChangesTest(RecipeTest):
             "UPDATE orders SET id = 9 WHERE id = 1",
             "DELETE FROM orders WHERE id = 2",
             "INSERT INTO orders VALUES(10, 'jam', NULL)",
+            "INSERT OR REPLACE INTO orders VALUES(9, 'jam', 3)",
+            "INSERT OR REPLACE INTO orders VALUES(3, 'rum', 4)",
+            "UPDATE OR REPLACE orders SET id = 3 WHERE id = 9",
             "ALTER TABLE orders ADD note",
         ]:
             self.sql(statement)
@@ -245,6 +248,16 @@ class ChangesTest(RecipeTest):
         check()
         self.order("tea")
         check()
+
+    def test_totals_survive_displaced_rows_and_split_transactions(self):
+        self.sql("CREATE UNIQUE INDEX one_per_count ON orders(count)")
+        command = self.recipe("python3 worker.py").replace(" -- ", " --max-rows 1 -- ")
+        self.catch_up(command)
+        self.sql("INSERT INTO orders VALUES(1, 'tea', 2), (2, 'jam', 3), (3, NULL, 4), (4, NULL, 5)")
+        self.sql("INSERT OR REPLACE INTO orders VALUES(5, 'jam', 2)")
+        self.catch_up(command)
+        with self.connect("sales.db") as sales:
+            self.assertEqual(dict(sales.execute("SELECT * FROM sold")), dict(self.sql("SELECT item, sum(count) FROM orders GROUP BY item")))
 
     def test_index_survives_a_kill_and_a_rebuild(self):
         self.create("blog.db", "posts(id INTEGER PRIMARY KEY, title)")

@@ -291,7 +291,7 @@ class KillTest(RunTest):
         self.sql("CREATE TABLE orders(id INTEGER PRIMARY KEY, item, count)")
         self.sql("INSERT INTO orders(item, count) VALUES('early', 7)")
         self.kvwatch("install", self.file, "--table", "orders")
-        flags = [*self.resumable, "--table", "orders", "--state", "--prev"]
+        flags = [*self.resumable, "--table", "orders", "--state"]
         # The first state is confirmed, so no later one can hide a lost change.
         first = self.run_script(*flags, script=f"exec '{sys.executable}' worker.py")
         eventually(lambda: "torn" not in self.position.read_text(), lambda: first.messages)
