@@ -1,10 +1,10 @@
-//! `tail --slot`, which confirms the transactions whose lines it has flushed.
+//! `tail --slot`, which confirms the transactions whose lines have left its buffer and its pipe.
 
 use std::io::Write;
 use std::time::Duration;
 
 use kvwatch_postgres::{Consumer, Error as PostgresError, SlotEvent};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::stdout;
 use crate::error::Error;
@@ -14,6 +14,18 @@ use crate::os::stop::Stop;
 /// The transactions of this time share one sync of the output.
 const CONFIRM_AFTER: Duration = Duration::from_millis(100);
 
+/// No event tells that a pipe is empty.
+const PIPE_POLL: Duration = Duration::from_millis(1);
+
+/// The most time that `--once` waits for its reader. A parent may read only after `tail` has exited.
+const ONCE_WAITS: Duration = Duration::from_secs(5);
+
+/// The transactions that are printed, and not yet confirmed.
+struct Unconfirmed {
+    has_commits: bool,
+    is_once: bool,
+}
+
 pub(super) async fn print(
     mut source: SlotSource<'_>,
     mut lines: Lines<impl Write>,
@@ -22,11 +34,16 @@ pub(super) async fn print(
 ) -> Result<(), Error> {
     while let Some(consumer) = stop.or(source.connect(|_| ())).await {
         let mut consumer = consumer?;
+        let mut unconfirmed = Unconfirmed {
+            has_commits: false,
+            is_once,
+        };
         let ended = stop
-            .or(print_until_end(&mut consumer, &mut lines, is_once))
+            .or(print_until_end(&mut consumer, &mut lines, &mut unconfirmed))
             .await;
         let failure = ended.transpose()?.flatten();
-        confirm(&mut consumer, &mut lines)?;
+        // After a signal, the time limit of `stop` ends a wait for the reader.
+        unconfirmed.confirm(&mut consumer, &mut lines).await?;
         let Some(failure) = failure else {
             break;
         };
@@ -39,7 +56,7 @@ pub(super) async fn print(
 async fn print_until_end(
     consumer: &mut Consumer,
     lines: &mut Lines<impl Write>,
-    is_once: bool,
+    unconfirmed: &mut Unconfirmed,
 ) -> Result<Option<PostgresError>, Error> {
     let mut confirm_at = None;
     let mut progress = LoadReporter::new(true);
@@ -49,7 +66,7 @@ async fn print_until_end(
             // A backlog that never runs dry must not starve the request to stop.
             tokio::task::yield_now().await;
             if confirm_at.take_if(|due| *due <= Instant::now()).is_some() {
-                confirm(consumer, lines)?;
+                unconfirmed.confirm(consumer, lines).await?;
             }
         }
         let received = match confirm_at.filter(|_| consumer.is_empty()) {
@@ -59,16 +76,17 @@ async fn print_until_end(
         match received {
             Err(_due) => {}
             Ok(Err(error)) => return Ok(Some(error)),
-            Ok(Ok(SlotEvent::CaughtUp)) if is_once => return Ok(None),
-            Ok(Ok(SlotEvent::Stopping)) => confirm(consumer, lines)?,
+            Ok(Ok(SlotEvent::CaughtUp)) if unconfirmed.is_once => return Ok(None),
+            Ok(Ok(SlotEvent::Stopping)) => unconfirmed.confirm(consumer, lines).await?,
             Ok(Ok(event)) => {
                 lines.slot_event(&event)?;
+                unconfirmed.has_commits |= matches!(event, SlotEvent::Commit { .. });
                 if let SlotEvent::Commit {
                     ends_page: true, ..
                 } = event
                 {
                     progress.note_page(consumer);
-                    confirm(consumer, lines)?;
+                    unconfirmed.confirm(consumer, lines).await?;
                 } else if let SlotEvent::Commit { .. } = event {
                     confirm_at.get_or_insert_with(|| Instant::now() + CONFIRM_AFTER);
                 }
@@ -77,12 +95,35 @@ async fn print_until_end(
     }
 }
 
-fn confirm(consumer: &mut Consumer, lines: &mut Lines<impl Write>) -> Result<(), Error> {
-    lines
-        .out
-        .flush()
-        .and_then(|()| stdout::sync())
-        .map_err(Error::output)?;
-    consumer.confirm();
-    Ok(())
+impl Unconfirmed {
+    async fn confirm(
+        &mut self,
+        consumer: &mut Consumer,
+        lines: &mut Lines<impl Write>,
+    ) -> Result<(), Error> {
+        lines
+            .out
+            .flush()
+            .and_then(|()| stdout::sync())
+            .map_err(Error::output)?;
+        if self.has_commits {
+            self.wait_for_reader().await?;
+        }
+        consumer.confirm();
+        self.has_commits = false;
+        Ok(())
+    }
+
+    /// Waits until the pipe is empty. If its reader leaves first, [`stdout::closed`] ends `tail` during this wait.
+    async fn wait_for_reader(&self) -> Result<(), Error> {
+        let began = Instant::now();
+        while stdout::has_unread().map_err(Error::output)? {
+            if self.is_once && began.elapsed() >= ONCE_WAITS {
+                break;
+            }
+            // The pause grows, so that an idle reader costs little CPU time.
+            sleep((began.elapsed() / 10).clamp(PIPE_POLL, CONFIRM_AFTER)).await;
+        }
+        Ok(())
+    }
 }

@@ -12,6 +12,25 @@ pub(super) fn sync() -> io::Result<()> {
     }
 }
 
+/// Whether the output is a pipe with bytes that its reader has not taken.
+#[cfg(target_os = "linux")]
+pub(super) fn has_unread() -> io::Result<bool> {
+    use std::os::unix::fs::FileTypeExt as _;
+
+    match file()? {
+        Some(file) if file.metadata()?.file_type().is_fifo() => {
+            Ok(rustix::io::ioctl_fionread(&file)? > 0)
+        }
+        _ => Ok(false),
+    }
+}
+
+/// Only Linux is known to tell the writer of a pipe how much is unread.
+#[cfg(not(target_os = "linux"))]
+pub(super) fn has_unread() -> io::Result<bool> {
+    Ok(false)
+}
+
 #[cfg(unix)]
 fn file() -> io::Result<Option<File>> {
     use std::os::fd::AsFd as _;
