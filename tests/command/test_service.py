@@ -12,6 +12,7 @@ import sys
 import time
 
 from processes import KVWATCH, LIMIT, eventually
+from slots import SlotTest, summary
 from test_run import STEPPED, RunTest
 
 # Runs until the test releases it.
@@ -72,19 +73,40 @@ class BackgroundJobTest(ServiceTest):
         run.terminate()
         return "".join(run.messages).count("a background job still has its unread input")
 
+    UNREAD = (
+        f"exec 3<&0; {HOLD} <&3 &",
+        f"exec 3<&0; setsid sh -c '{HOLD}' <&3 &",
+        f"exec 3< /dev/stdin; {HOLD} <&3 &",
+        f"head -c 1 > part; exec 3<&0; {HOLD} <&3 &",
+    )
+
     def test_a_job_with_unread_input_warns_once(self):
-        for flags, script in itertools.product([self.at_once, [self.file]], [
-            f"exec 3<&0; {HOLD} <&3 &",
-            f"exec 3<&0; setsid sh -c '{HOLD}' <&3 &",
-            f"exec 3< /dev/stdin; {HOLD} <&3 &",
-            f"head -c 1 > part; exec 3<&0; {HOLD} <&3 &",
-        ]):
-            with self.subTest(script, has_position="--position" in flags):
-                self.assertEqual(self.count_warnings(flags, script), 1)
+        for script in self.UNREAD:
+            with self.subTest(script):
+                self.assertEqual(self.count_warnings([self.file], script), 1)
+
+    def test_a_job_with_unread_input_keeps_the_position(self):
+        commands = [["setsid", "sh", "-c", f"echo started; {HOLD}"], *(["sh", "-c", f"echo started; {script}"] for script in self.UNREAD)]
+        modes = [[], ["--once"], ["--incremental"], ["--once", "--max-rows=1"], ["--state"]]
+        for nth, (command, mode) in enumerate(zip(commands, modes)):
+            flags = [self.file, "--position", f"job{nth}", *(flag for flag in mode if flag != "--once")]
+            self.kvwatch("run", *flags, "--once", "--", "true")
+            self.set(f"key{nth}", 1)
+            self.hold()
+            run = self.start(KVWATCH, "run", self.file, "--position", f"job{nth}", *mode, "--", *command)
+            self.assertEqual(run.process.wait(LIMIT), 1)
+            self.release()
+            run.wait()
+            run.says("`setsid --wait`.*`< /dev/null`")
+            self.assertEqual(list(run.lines.queue), ["started\n"])
+            self.assertIn(f"settings/key{nth}", self.kvwatch("run", *flags, "--once", "--", "setsid", "--wait", "cat"))
+            self.assertNotIn("settings/key", self.kvwatch("run", *flags, "--once", "--", "cat"))
 
     def test_no_warning_unless_a_job_loses_lines(self):
         for script in [
             "true",
+            f"{HOLD} &",
+            f"setsid --fork sh -c '{HOLD}' < /dev/null",
             f"exec < /dev/null; {HOLD} &",
             f"cat > copy; exec 3<&0; {HOLD} &",
             "exec 3<&0; cat <&3 > copy & wait",
@@ -92,6 +114,22 @@ class BackgroundJobTest(ServiceTest):
         ]:
             with self.subTest(script):
                 self.assertEqual(self.count_warnings(self.at_once, script), 0)
+
+
+class SlotJobTest(SlotTest):
+    def test_a_job_with_unread_input_confirms_nothing(self):
+        self.install()
+        self.execute("INSERT INTO events VALUES(1, 'mail')")
+        hold = self.directory / "hold"
+        hold.touch()
+        run = self.consume(f"cd $0; echo started; exec setsid sh -c '{HOLD}'")
+        self.addCleanup(hold.unlink, missing_ok=True)
+        self.assertEqual(run.process.wait(LIMIT), 1)
+        hold.unlink()
+        run.wait()
+        run.says("`setsid --wait`.*`< /dev/null`")
+        self.assertEqual(list(run.lines.queue), ["started\n"])
+        self.assertEqual(summary(self.drain()), ["put events/1"])
 
 
 class GroupTest(ServiceTest):
@@ -116,12 +154,11 @@ class GroupTest(ServiceTest):
         self.assertTrue(is_running(daemon))
 
     def test_a_daemon_cannot_read_the_input_afterwards(self):
-        for nth, flags in enumerate([self.at_once, [self.file]]):
+        for flags in [self.at_once, [self.file]]:
             self.hold()
-            run = self.run_script(*flags, script=f"mkdir once{nth} || exec echo again; {self.DAEMON}")
+            run = self.run_script(*flags, script=self.DAEMON)
             run.line()
-            self.set("a", nth)
-            self.assertEqual(run.line(), "again\n")
+            run.says("still has its unread input")
             self.release()
             self.assertEqual(run.line(), "0\n")
             run.terminate()

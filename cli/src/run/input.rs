@@ -27,7 +27,8 @@ use crate::terminal::say;
 const POLL: Duration = Duration::from_millis(100);
 
 /// The time that a new background job gets to close the input, and the pause between two checks.
-const CLOSE_WITHIN: Duration = Duration::from_millis(100);
+/// A job that misses the limit can end `run`, so the limit leaves time for a busy machine.
+const CLOSE_WITHIN: Duration = Duration::from_secs(1);
 const CLOSE_POLL: Duration = Duration::from_millis(5);
 
 /// The lines of an input: a range of a file, and then two pieces in memory.

@@ -6,7 +6,7 @@ use tokio::sync::watch;
 
 use super::input::{Content, Input};
 use super::program;
-use super::supervisor::{Failure, Outcome, Supervisor};
+use super::supervisor::{Failure, OnUnreadInput, Outcome, Supervisor};
 use super::system::{Job, Signals};
 use crate::args::Run;
 use crate::error::Error;
@@ -28,8 +28,7 @@ pub(super) struct Launcher<'a> {
     position: Option<PathBuf>,
     signals: Signals,
     pub(super) has_follower_failed: watch::Sender<bool>,
-    /// The warning of a background job that loses its input appears only once.
-    has_warned_of_input: bool,
+    on_unread_input: OnUnreadInput,
     pub(super) stop: Stop,
 }
 
@@ -39,12 +38,17 @@ impl<'a> Launcher<'a> {
             // Without a place for the input, no run could ever start.
             Input::create(None, &Content::from_memory(b"\n"))?;
         }
+        let on_unread_input = if position.is_some() || args.follow.slot.is_some() {
+            OnUnreadInput::Exit
+        } else {
+            OnUnreadInput::Warn
+        };
         Ok(Self {
             args,
             position,
             signals: Signals::new().map_err(|error| format!("cannot handle signals: {error}"))?,
             has_follower_failed: watch::Sender::new(false),
-            has_warned_of_input: false,
+            on_unread_input,
             stop,
         })
     }
@@ -95,7 +99,7 @@ impl<'a> Launcher<'a> {
         let supervisor = Supervisor::new(job, input, self.args.timeout);
         let must_exit = self.has_follower_failed.subscribe();
         supervisor
-            .run(&mut self.signals, &must_exit, &mut self.has_warned_of_input)
+            .run(&mut self.signals, &must_exit, &mut self.on_unread_input)
             .await
     }
 }

@@ -22,6 +22,10 @@ use crate::terminal::say;
 const REPEAT_ADVICE: &str = "the next start repeats this transaction from its first row, because of --commits or --state. \
     If a rate limit ends each start within it, leave out --once";
 
+const LEFT_UNREAD_INPUT: &str = "the command has exited, but a background job still has its unread input open. \
+    The lines do not count as handled, and the next start repeats them. If the job needs them, use `setsid --wait`, or end \
+    the script with `wait`. Otherwise start the job with `< /dev/null`";
+
 pub(super) struct Runner<'a, F> {
     args: &'a Run,
     feed: F,
@@ -110,9 +114,12 @@ impl<'a, F: Feed> Runner<'a, F> {
             None => Verdict::Empty,
             Some(Outcome::Succeeded) => Verdict::Succeeded { is_slow },
             Some(Outcome::Failed(failure)) => Verdict::Failed(failure.cause),
-            Some(Outcome::Stopped) => Verdict::Abandoned,
+            Some(Outcome::Stopped | Outcome::LeftUnreadInput) => Verdict::Abandoned,
         };
         let (decision, rest) = self.conclude(&mut portion, verdict)?;
+        if let Some(Outcome::LeftUnreadInput) = outcome {
+            return Err(Error::from(LEFT_UNREAD_INPUT).into());
+        }
         if !decision.effect.is_success() {
             let Some(Outcome::Failed(mut failure)) = outcome else {
                 return Ok(Some(End::Stopped));

@@ -44,9 +44,21 @@ const UNREAD_INPUT: &str = "warning: the command has exited, but a background jo
     The input is now emptied, and its lines count as handled. If the job needs them, `wait` for it, or copy the input \
     to a file first. Otherwise start the job with `< /dev/null`";
 
+/// The response to a background job that still has unread input after its command has succeeded.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OnUnreadInput {
+    /// A position or a slot promises each line, so the run must not count.
+    Exit,
+    Warn,
+    /// The warning appears only once.
+    Ignore,
+}
+
 /// The end of one run.
 pub(super) enum Outcome {
     Succeeded,
+    /// A background job has lost lines. `run` must exit, because each retry would start another job.
+    LeftUnreadInput,
     Failed(Failure),
     /// `run` must exit.
     Stopped,
@@ -127,7 +139,7 @@ impl Supervisor {
         mut self,
         signals: &mut Signals,
         must_exit: &watch::Receiver<bool>,
-        has_warned_of_input: &mut bool,
+        on_unread_input: &mut OnUnreadInput,
     ) -> Outcome {
         loop {
             if let Ok(signal) = timeout(POLL, signals.next()).await {
@@ -167,11 +179,14 @@ impl Supervisor {
         }
         // Only a success can lose lines: any other run is repeated.
         let has_succeeded = self.stopped.is_none() && self.failure.is_none();
-        let must_warn =
-            has_succeeded && !*has_warned_of_input && self.input.has_unfinished_reader().await;
+        let must_check = has_succeeded && *on_unread_input != OnUnreadInput::Ignore;
+        let loses_lines = must_check && self.input.has_unfinished_reader().await;
         self.input.erase();
-        if must_warn {
-            *has_warned_of_input = true;
+        if loses_lines {
+            if *on_unread_input == OnUnreadInput::Exit {
+                return Outcome::LeftUnreadInput;
+            }
+            *on_unread_input = OnUnreadInput::Ignore;
             say(UNREAD_INPUT);
         }
         if self.stopped.is_some() {
