@@ -117,7 +117,7 @@ pub(crate) async fn follow(
             plan,
             output,
             keeper,
-            machine: Machine::new(plan.policy, mark, present),
+            machine: Machine::new(plan.policy, mark, plan.position.clone(), present),
             handle,
             advanced: Instant::now(),
         };
@@ -223,6 +223,9 @@ impl Follower<'_> {
         // Without flags, the source chooses the keys each time that it is opened.
         let may_differ = self.plan.keys.are_all() || self.plan.adapts_to_keys;
         let is_undone = |last: Bookmark| origin.hub.catch_up_target(last) != Some(last.revision);
+        // Every other source may have had changes before its hub began, whatever its revision is.
+        let is_log = !origin.kind.is_remote && origin.kind.why_no_resume.is_none();
+        let present = origin.hub.bookmark();
         self.machine.enter(Hub {
             is_remote: origin.kind.is_remote,
             why_removed: origin.kind.why_removed,
@@ -232,6 +235,7 @@ impl Follower<'_> {
                 .borrow()
                 .has_other_keys(&origin.selector, may_differ),
             lacks_begun: self.machine.begun().is_some_and(is_undone),
+            unused_log: (is_log && present.revision == 0).then_some(present),
         })
     }
 

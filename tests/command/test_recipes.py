@@ -348,6 +348,18 @@ class PlainDatabaseTest(ServiceTest):
         self.catch_up(command)
         self.assertEqual([line["type"] for line in self.received()], ["put", "put", "delete"])
 
+    def test_job_starts_at_the_present_on_purpose(self):
+        command = self.recipe(CRON)
+        self.order("old")
+        self.finish(self.recipe("--once --position hook.json"))
+        self.order("tea")
+        self.finish(command)
+        self.assertEqual([line["row"]["item"] for line in self.received()], ["tea"])
+        Path("hook.json").unlink()
+        self.order("missed")
+        self.finish(command)
+        self.assertEqual([line["type"] for line in self.received()], ["put", "reset"])
+
     def test_events_resume(self):
         self.assert_resumes(WEBHOOK)
 
@@ -455,7 +467,7 @@ class WebhookTest(ServiceTest):
         self.finish("kvwatch install shop.db --table outbox")
         command = printed(CRON).replace("orders", "outbox").replace("hook.json", "outbox.json")
         self.order("tea")
-        self.finish(command)
+        self.finish(printed("--once --position hook.json").replace("orders", "outbox").replace("hook.json", "outbox.json"))
         events = ["UPDATE orders SET item = 'paid'", "UPDATE orders SET item = 'shipped'", "DELETE FROM orders"]
         for event in events:
             with self.connect() as db:

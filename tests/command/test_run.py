@@ -70,6 +70,7 @@ class RulesTest(RunTest):
 
     def test_a_full_disk_postpones_the_next_run(self):
         server = self.serve(self.file, "--table", "settings")
+        self.kvwatch("tail", server.url, "--position", self.position, "--once")
         line = [KVWATCH, "run", server.url, "--position", self.position, "--", "sh", "-c", STEPPED]
         run = self.start("sh", "-c", "trap '' XFSZ; exec \"$@\"", "sh", *line)
         self.addCleanup(self.stop, run)
@@ -122,7 +123,7 @@ class RulesTest(RunTest):
         self.assertEqual(self.next_input(self.run_script(self.file)), ["reset"])
         self.assertEqual(self.next_input(self.run_script(self.file, "--state")), ["reset", "a", "ready"])
         read_only = [*self.resumable, "--table", "users"]
-        self.assertEqual(self.run_script(*read_only).terminate(), 0)
+        self.kvwatch("run", *read_only, "--once", "--", "true")
         run = self.run_script(*read_only)
         self.assertEqual(self.next_input(run), ["reset"])
         run.says("cannot resume")
@@ -325,5 +326,6 @@ class KillTest(RunTest):
             return set(re.findall(r"job/\d+(?=\")", handled.read_text())) == set(written)
 
         flags = [f"etcd://127.0.0.1:{port}", "--prefix", "job/", "--position", self.position]
+        self.kvwatch("tail", *flags, "--once")
         command = ["sh", "-c", "sleep 0.1 && cat >> handled"]
         self.assertNotIn("reset", self.kill_at_random(flags, command, write, is_complete))

@@ -30,7 +30,7 @@ class TailTest(CommandTest):
             [source, "--table", "settings", "--prev", "--commits", "--position", self.directory / name]
             for name, source in [("file", self.file), ("url", url)]
         ]
-        self.assertEqual([self.once(*it) for it in lines], [[], []])
+        self.assertEqual([[it["type"] for it in self.once(*line)] for line in lines], [[], ["reset"]])
         self.sql("INSERT INTO settings VALUES('a', 1), ('b', 2)")
         self.sql("UPDATE settings SET value = 3 WHERE name = 'a'")
         self.sql("DELETE FROM settings WHERE name = 'b'")
@@ -48,7 +48,7 @@ class TailTest(CommandTest):
     def test_once_prints_the_backlog_of_etcd(self):
         port, etcdctl = self.etcd()
         line = [f"etcd://127.0.0.1:{port}", "--prefix", "app/", "--prev", "--position", self.directory / "position"]
-        self.assertEqual(self.once(*line), [])
+        self.assertEqual([it["type"] for it in self.once(*line)], ["reset"])
         for words in [("put", "app/a", "1"), ("put", "app/a", b"\xff"), ("del", "app/a"), ("put", "other", "1")]:
             etcdctl(*words)
         previous = [{name: it[name] for name in it if "prev" in name} for it in self.once(*line)]

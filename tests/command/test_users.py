@@ -252,7 +252,7 @@ class FlagTest(UsersTest):
     def test_run_gets_a_reset_after_its_restart(self):
         flags = ["--key", "todos=user_id", "--where", "user_id=1", "--position", self.directory / "position"]
         first = self.start(KVWATCH, "run", self.file, *flags, "--", "cat")
-        first.says("watching")
+        self.assertEqual(first.json("type"), ("reset",))
         self.commit(self.upsert(1, 10, "theirs"), self.upsert(2, 1, "mine"))
         self.assertEqual(first.json("type", "key"), ("put", "todos/1,2"))
         first.terminate()

@@ -16,6 +16,7 @@
 mod tests;
 
 use std::fmt::Display;
+use std::path::PathBuf;
 
 use kvwatch::{Bookmark, LagReason, Revision, WatchError};
 
@@ -31,7 +32,7 @@ pub(crate) const UNFINISHED: &str = "the last state is incomplete";
 pub(super) struct Policy {
     /// Whether a state follows each reset.
     pub(super) wants_state: bool,
-    /// Whether a start without a position gives a reset.
+    /// Whether a start without `--position` gives a reset.
     pub(super) resets_at_start: bool,
     pub(super) end: End,
 }
@@ -69,6 +70,8 @@ pub(super) struct Hub {
     pub(super) has_other_keys: bool,
     /// Whether a restore has undone [changes that were begun](Machine::begun).
     pub(super) lacks_begun: bool,
+    /// The start of SQLite's log, if that has never had a change.
+    pub(super) unused_log: Option<Bookmark>,
 }
 
 /// What the follower does next. A text is the reason for a reset, unless noted.
@@ -101,6 +104,8 @@ pub(super) enum Step {
 pub(super) struct Machine {
     policy: Policy,
     mark: Option<Mark>,
+    /// The file of `--position`, which is missing if there is no mark.
+    file: Option<PathBuf>,
     /// The revision that `--once` must reach. Without one, it ends with its next watcher.
     goal: Option<Revision>,
     /// The reason for a state that is due, but cannot be read yet.
@@ -112,10 +117,16 @@ pub(super) struct Machine {
 
 impl Machine {
     /// Starts at a stored mark. The source has reached the revision `present`.
-    pub(super) fn new(policy: Policy, mark: Option<Mark>, present: Revision) -> Self {
+    pub(super) fn new(
+        policy: Policy,
+        mark: Option<Mark>,
+        file: Option<PathBuf>,
+        present: Revision,
+    ) -> Self {
         Self {
             policy,
             mark,
+            file,
             goal: (policy.is_once() && mark.is_some()).then_some(present),
             postponed: None,
             hub: Hub::default(),
@@ -147,10 +158,7 @@ impl Machine {
         self.hub = hub;
         self.entered_at = self.bookmark();
         let Some(mark) = self.mark else {
-            if self.policy.wants_state || self.policy.resets_at_start {
-                return self.restart(AT_START.to_owned());
-            }
-            return watch(None);
+            return self.start_without_mark();
         };
         // Only a state replaces the unread changes.
         let resume_with_reset = |reason| Step::Watch {
@@ -175,6 +183,24 @@ impl Machine {
             return Step::PassState(reason);
         }
         resume_with_reset(reason)
+    }
+
+    fn start_without_mark(&self) -> Step {
+        if self.policy.wants_state || self.policy.resets_at_start {
+            return self.restart(AT_START.to_owned());
+        }
+        let Some(file) = &self.file else {
+            return watch(None);
+        };
+        // Nothing was missed. The bookmark keeps a first change that arrives before the watcher opens.
+        if let Some(start) = self.hub.unused_log {
+            return watch(Some(start));
+        }
+        // A first start looks like a lost file, as in a new container.
+        self.restart(format!(
+            "changes may be missing, because the position file {} did not exist",
+            file.display()
+        ))
     }
 
     /// Continues without a state that cannot be read.

@@ -1,5 +1,7 @@
 //! The flags of `tail` and `run`, resolved into one value.
 
+use std::path::PathBuf;
+
 use super::machine::{End, Policy};
 use super::position::Effect;
 use crate::args::{Follow, Keys, Run, Tail};
@@ -9,6 +11,7 @@ use crate::source::{Consumer, DuringMigration, Position, Start};
 pub(crate) struct Plan {
     pub(super) keys: Keys,
     pub(super) policy: Policy,
+    pub(super) position: Option<PathBuf>,
     pub(super) wants_prev: bool,
     wants_incomplete_rows: bool,
     /// Whether a state also brings the consumer from one choice of keys to any other.
@@ -58,6 +61,7 @@ impl Plan {
         Self {
             keys: flags.keys.clone(),
             policy,
+            position: flags.position.clone(),
             wants_prev: flags.prev,
             wants_incomplete_rows: flags.incomplete_rows,
             adapts_to_keys: false,

@@ -97,7 +97,8 @@ impl Inlet<'_> {
         added
     }
 
-    /// Counts a reset that replaces changes. A first start has missed none, and an unfinished reset is only a retry.
+    /// Counts a reset that replaces changes. A start with a state or without `--position` has missed none,
+    /// and an unfinished reset is only a retry.
     fn count_reset(&self, reason: &str) {
         if self.counts_resets && ![AT_START, UNFINISHED].contains(&reason) {
             self.probe.note_reset();

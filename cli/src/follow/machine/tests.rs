@@ -15,6 +15,7 @@ const LOCAL: Hub = Hub {
     why_diverged: "diverged",
     has_other_keys: false,
     lacks_begun: false,
+    unused_log: None,
 };
 const REMOTE: Hub = Hub {
     is_remote: true,
@@ -36,6 +37,7 @@ fn resume(policy: Policy, unfinished: Option<Unfinished>, hub: Hub) -> (Machine,
             bookmark,
             unfinished,
         }),
+        None,
         PRESENT,
     );
     let step = machine.enter(hub);
@@ -53,7 +55,8 @@ fn first_start_follows_the_policy() {
         resets_at_start: true,
         ..TAIL
     };
-    let steps = [TAIL, run, STATE].map(|policy| Machine::new(policy, None, PRESENT).enter(LOCAL));
+    let steps =
+        [TAIL, run, STATE].map(|policy| Machine::new(policy, None, None, PRESENT).enter(LOCAL));
     assert_eq!(
         steps,
         [
