@@ -27,7 +27,7 @@ class Case:
     env: dict[str, str] = field(default_factory=dict)
 
 
-# `main` has a certificate for 127.0.0.1 and db.invalid. `large` has a key on P-521. Nothing listens on `closed`.
+# `main` has a certificate for 127.0.0.1 and db.invalid. `large` has a key on P-521, and `bare` offers no TLS. Nothing listens on `closed`.
 URL = "postgres://app:s3cret@127.0.0.1:{main}/postgres"
 PAIRS = "host=127.0.0.1 port={main} dbname=postgres"
 ALCHEMY = "postgresql+psycopg://app:s3cret@/postgres"
@@ -72,7 +72,8 @@ CASES = [
     Case(f"{PAIRS} user=holder sslcert=stranger.crt sslkey=stranger.key", None, "refuses the client.*sslcert"),
     Case(f"{PAIRS} user=holder", None, "valid client certificate"),
     Case(f"{URL}?user=unencrypted", PLAIN),
-    Case(f"{LARGE} user=app password=s3cret2", None, "authentication failed.*P-521"),
+    Case(f"{LARGE} user=app password=s3cret sslmode=disable", "large plain public"),
+    Case("host=127.0.0.1 port={bare} dbname=postgres user=app password=s3cret", "bare plain public"),
     # Intended: the forms of frameworks.
     Case(f"{URL}?sslmode=require&supa=base-pooler.x", TLS, psql=None),
     Case(f"{URL}?serverVersion=16&charset=utf8", TLS, psql=None),
@@ -90,7 +91,7 @@ CASES = [
     Case(f"{URL}?sslrootcert=large.crt", TLS, psql=PLAIN),
     Case(f"{URL}?sslmode=verify-full&sslrootcert=middle.crt", TLS, psql=None),
     # Intended: what is not supported gets a message.
-    Case(f"{LARGE} user=app password=s3cret", "large plain public", "not encrypted.*P-521", psql="large tls public"),
+    Case(f"{LARGE} user=app password=s3cret", None, "P-521.*sslmode=disable", psql="large tls public"),
     Case(f"{LARGE} user=app password=s3cret sslmode=require", None, "P-521", psql="large tls public"),
     Case(f"{URL}?sslcrl=none.crl", None, "sslcrl", psql=TLS),
     Case(f"{URL}?sslmode=require&sslrootcert=none.crt", None, "none.crt", psql=TLS),
@@ -186,10 +187,11 @@ class PsqlTest(CommandTest):
 
     def test_strings_mean_the_same_as_in_psql(self):
         self.certify()
-        servers = {name: self.enterContext(Cluster("log_connections = on")) for name in ["main", "large"]}
+        servers = {name: self.enterContext(Cluster("log_connections = on")) for name in ["main", "large", "bare"]}
         for name, cluster in servers.items():
             cluster.sql(SCHEMA)
-            self.present(cluster, name)
+            if name != "bare":
+                self.present(cluster, name)
         closed = self.enterContext(socket.socket())
         closed.bind(("127.0.0.1", 0))
         places = {name: cluster.port for name, cluster in servers.items()}

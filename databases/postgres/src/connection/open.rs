@@ -14,7 +14,6 @@ use super::login::log_in;
 use super::wire::{Connection, Socket};
 use super::{certificate, tls};
 use crate::error::Error;
-use crate::warning::warn_once;
 
 const OLDEST_VERSION: u32 = 15;
 /// The refusal by `pg_hba.conf`, which may accept the other transport.
@@ -170,22 +169,16 @@ async fn negotiate(
     let may_switch =
         matches!(config.ssl, SslMode::Allow | SslMode::Prefer) && server.socket().is_none();
     let first = match attempt(config, server, replicates, prefers_tls).await {
-        Err(error @ Error::Unsuitable { .. }) if may_switch => error,
+        // A server that offers TLS must not get the password without it, only because the handshake has failed.
+        Err(error @ Error::Unsuitable { .. }) if may_switch && !prefers_tls => error,
         Err(error) if may_switch && error.code() == NOT_ADMITTED => error,
         done => return done,
     };
     let second = attempt(config, server, replicates, !prefers_tls).await;
     match (first, second) {
-        (Error::Unsuitable { reason, .. }, Ok(db)) if prefers_tls => {
-            warn_once(&format!(
-                "the connection to {server} is not encrypted, which sslmode=require would forbid. With TLS, {reason}"
-            ));
-            Ok(db)
-        }
         // The server's code decides whether the source is refused or stale.
         (Error::Unsuitable { reason, .. }, Err(Error::Server { code, message })) => {
-            let transport = if prefers_tls { "With" } else { "Without" };
-            let message = format!("{message}. {transport} TLS, {reason}");
+            let message = format!("{message}. Without TLS, {reason}");
             Err(Error::Server { code, message })
         }
         (first @ Error::Unsuitable { .. }, Err(Error::Unsuitable { .. }))

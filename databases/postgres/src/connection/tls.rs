@@ -55,7 +55,12 @@ pub(super) async fn handshake(
     connector
         .connect(name, socket)
         .await
-        .map_err(|error| explain(server, error))
+        .map_err(|error| match explain(server, error) {
+            Error::Unsuitable { reason, .. } if config.ssl == SslMode::Prefer => server.unsuitable(
+                format!("{reason}. To connect without encryption, use sslmode=disable"),
+            ),
+            other => other,
+        })
 }
 
 /// With TLS 1.3, the server's verdict on the client's certificate arrives only during the login.
