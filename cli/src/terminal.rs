@@ -28,11 +28,11 @@ impl Display for Escaped<'_> {
     }
 }
 
-/// Whether the character breaks the line, or reverses the text around it.
+/// Whether the character breaks the line, reverses the text around it, or is an invisible byte order mark.
 fn changes_layout(character: char) -> bool {
     matches!(
         character,
-        '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}'
+        '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}'
     )
 }
 

@@ -39,6 +39,17 @@ class PostgresTest(CommandTest):
         self.assertIn("followers poll", self.kvwatch(*status))
         self.assertEqual(self.cluster.rows("TABLE pg_publication"), [])
 
+    def test_quotes_in_a_variable_are_named(self):
+        for quote in "'\"":
+            status = self.start(KVWATCH, "status", "env:URL", env={"URL": f"{quote}{self.url}{quote}"})
+            self.assertEqual(status.wait(), 1)
+            status.says("URL starts with a quote.*--env-file")
+            self.assertNotIn("right-secret", "".join(status.messages))
+
+    def test_byte_order_mark_shows_in_names(self):
+        self.assertIn(r"\u{feff}settings", self.kvwatch("tail", self.url, "--table=\ufeffsettings", status=1))
+        self.assertIn(r"\u{feff}value", self.kvwatch("tail", self.url, "--table=settings", "--columns=\ufeffvalue", status=1))
+
     def test_tail_polls_without_a_publication(self):
         tail = self.tail(self.url, "--table", "settings", "--state")
         tail.says("polling.*kvwatch install")

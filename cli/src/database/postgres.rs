@@ -23,9 +23,16 @@ fn expand(connection: &str) -> Result<String, Error> {
     let value = std::env::var(name)
         .ok()
         .filter(|value| !value.trim().is_empty());
-    value.ok_or_else(|| {
-        format!("variable {name} is not set: export a connection string of PostgreSQL in it").into()
-    })
+    let value = value.ok_or_else(|| {
+        format!("variable {name} is not set: export a connection string of PostgreSQL in it")
+    })?;
+    if value.trim_start().starts_with(['"', '\'']) {
+        return Err(format!(
+            "the value of {name} starts with a quote: remove the quotes, which `docker run --env-file` keeps"
+        )
+        .into());
+    }
+    Ok(value)
 }
 
 /// Opens a database with tables that are named as in SQL.
