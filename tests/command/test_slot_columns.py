@@ -31,6 +31,13 @@ class ColumnsTest(SlotTest):
             self.assertRegex(self.refusal(f"--columns=events={columns}"), r'\["body"\], which the table no longer has.*`email:=OLD_NAME')
         self.assertEqual(self.rows('email:=first, Email := "Body"'), [{"id": 1, "email": "ada"}, {"id": 2, "email": "bob"}])
 
+    def test_each_table_takes_one_list(self):
+        self.after_insert("INSERT INTO other DEFAULT VALUES")
+        for table in ["events", "Events", "public.events"]:
+            self.assertIn("one list", self.refusal("--columns=events=body", f"--columns={table}=secret"))
+        lines = self.drain("--columns=events=body", "--columns=other=id")
+        self.assertEqual([line["row"] for line in lines], [{"id": 1, "body": "ada"}, {"id": 1}])
+
     def test_caller_can_declare_a_new_column(self):
         self.after_insert(DROP_AND_ADD)
         self.assertEqual(self.rows("email:="), [{"id": 1}])

@@ -8,7 +8,7 @@ use kvwatch_postgres::{Consumer, Error as PostgresError, Slot};
 use tokio::time::sleep;
 
 use crate::args::typos::hide_secrets;
-use crate::args::{Follow, KeyColumns, Keys, connection};
+use crate::args::{Follow, Keys, connection};
 use crate::database::find_column;
 use crate::database::postgres::{SLOT_IS_FOR_POSTGRES, choose, explain, sql_name};
 use crate::error::Error;
@@ -81,7 +81,6 @@ impl<'a> SlotSource<'a> {
         if let Some((_, flag, reason)) = misfits.into_iter().find(|(is_set, ..)| *is_set) {
             return Err(format!("leave out {flag} with --slot: {reason}").into());
         }
-        check_repeated_lists(&keys.columns)?;
         Ok(Self {
             name,
             connection: connection(&keys.source).ok_or(SLOT_IS_FOR_POSTGRES)?,
@@ -236,22 +235,4 @@ impl<'a> SlotSource<'a> {
         let slot = self.page_rows.into_iter().fold(slot, Slot::page_rows);
         Ok(Ok(slot.prev_values(self.wants_prev)))
     }
-}
-
-/// The last list of a table replaces the others, whose values a slot would never pass again.
-fn check_repeated_lists(lists: &[KeyColumns]) -> Result<(), Error> {
-    const REPEATED: &str =
-        "only the last --columns of a table counts: write all its columns into one list";
-    for (nth, list) in lists.iter().enumerate() {
-        if lists[..nth]
-            .iter()
-            .any(|earlier| earlier.table == list.table || earlier.table.is_empty())
-        {
-            if !list.former_names.is_empty() {
-                return Err(REPEATED.into());
-            }
-            say(format_args!("warning: {REPEATED}"));
-        }
-    }
-    Ok(())
 }

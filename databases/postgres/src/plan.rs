@@ -111,6 +111,24 @@ impl Plan {
         })
     }
 
+    /// Refuses two lists of columns for one table, however it is spelled. Call it after [`resolve`](Self::resolve).
+    pub(crate) fn require_single_lists(&self) -> Result<(), Error> {
+        let mut listed = Vec::new();
+        for request in &self.requests {
+            if request.columns == Columns::All {
+                continue;
+            }
+            let name = self.qualify(&request.name);
+            if listed.contains(&name) {
+                return Err(Error::invalid(format!(
+                    "the columns of table {name} are chosen twice: write them all into one list"
+                )));
+            }
+            listed.push(name);
+        }
+        Ok(())
+    }
+
     pub(crate) fn limit(&self, is_polling: bool) -> usize {
         self.max_bytes.unwrap_or(if is_polling {
             MAX_POLLED_BYTES

@@ -230,6 +230,8 @@ pub(super) async fn find_chosen(
     slot: &SlotName,
 ) -> Result<Vec<ChosenTable>, Error> {
     let plan = plan.resolve(db).await?;
+    // The last list would replace the others, whose values a slot never delivers again.
+    plan.require_single_lists()?;
     let mut chosen = Vec::new();
     for (table, choice) in describe_for_slot(db, &plan.tables)
         .await?
