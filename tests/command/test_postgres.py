@@ -80,6 +80,17 @@ class PostgresTest(CommandTest):
             pass
         self.assertEqual(line[1], {"name": "late", "value": 1})
 
+    def test_ambiguous_table_needs_its_schema(self):
+        self.cluster.sql("SET ROLE app; CREATE SCHEMA shop; CREATE TABLE shop.settings(id int PRIMARY KEY)")
+        url, both = f"{self.url}?search_path=shop,public", "finds shop.settings, and public.settings"
+        for command in ["tail", "install"]:
+            self.assertIn(both, self.kvwatch(command, url, "--table=settings", status=1))
+        self.assertRaisesRegex(RuntimeError, both, self.cluster.sql, self.kvwatch("install", url, "--table=settings", "--sql"))
+        self.kvwatch("install", url, "--table=public.settings")
+        for flags in [[], ["--table=public.settings"], ["--prefix=settings/port"], ["--columns=settings=value"]]:
+            self.assertIn('"key":"settings/port"', self.kvwatch("tail", url, "--once", *flags))
+        self.assertIn('"key":"settings/port"', self.kvwatch("tail", f"{url}&schema=public", "--once", "--table=settings"))
+
     def test_a_new_unique_index_changes_no_keys(self):
         self.cluster.sql("""
             SET ROLE app;

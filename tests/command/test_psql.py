@@ -85,9 +85,10 @@ CASES = [
     Case(f"{URL}?options=-csearch_path%3Dnone,%5C+shop", SHOP, psql=None, table="u"),
     Case(f"{ALCHEMY}?host=127.0.0.1:{{main}}&host=127.0.0.1:{{closed}}", TLS, psql=None),
     Case(f"{ALCHEMY}?host=127.0.0.1:{{closed}}&host=127.0.0.1:{{main}}", TLS, psql=None),
-    # Intended: released programs keep their table and their transport.
-    Case(f"{URL}?options=-csearch_path%3Dshop", TLS, "search_path finds shop.t", psql=SHOP),
-    Case(f"{URL}?user=pathed", TLS, "search_path finds shop.t", psql=SHOP),
+    # Intended: an ambiguous table is refused, and TLS is kept.
+    Case(f"{URL}?options=-csearch_path%3Dshop", None, "finds shop.t, and public.t", psql=SHOP),
+    Case(f"{URL}?user=pathed", None, "finds shop.t, and public.t", psql=SHOP),
+    Case(f"{URL}?user=pathed&schema=public", TLS, psql=None),
     Case(f"{URL}?sslrootcert=large.crt", TLS, psql=PLAIN),
     Case(f"{URL}?sslmode=verify-full&sslrootcert=middle.crt", TLS, psql=None),
     # Intended: what is not supported gets a message.

@@ -72,10 +72,7 @@ fn tables(plan: &Plan, lookup: &str) -> String {
         if name.has_schema() {
             return format!("{lookup}({})", escape_literal(&name.sql()));
         }
-        let in_public = format!(
-            "(SELECT oid::regclass FROM pg_class WHERE relnamespace = to_regnamespace('{PUBLIC}') AND relname = {})",
-            escape_literal(&name.table)
-        );
+        let in_public = in_public(name);
         let on_path = escape_literal(&escape_identifier(&name.table));
         // With the cast, the lookup happens only if it is needed.
         format!("coalesce(\n            {in_public},\n            {lookup}({on_path}::text))")
@@ -84,11 +81,35 @@ fn tables(plan: &Plan, lookup: &str) -> String {
     format!("ARRAY[\n        {}\n    ]", tables.join(",\n        "))
 }
 
+/// An expression for the table of this name in `public`, or NULL. It needs no right to that schema.
+fn in_public(name: &Name) -> String {
+    format!(
+        "(SELECT oid::regclass FROM pg_class WHERE relnamespace = to_regnamespace('{PUBLIC}') AND relname = {})",
+        escape_literal(&name.table)
+    )
+}
+
+/// A statement that fails if the search path finds another table than the one in `public`.
+fn refuse_ambiguous(name: &Name) -> String {
+    let in_public = in_public(name);
+    let table = escape_literal(&escape_identifier(&name.table));
+    format!(
+        "IF {in_public} <> to_regclass({table}) THEN
+        RAISE USING MESSAGE = concat('search_path finds ', (pg_identify_object('pg_class'::regclass, to_regclass({table}), 0)).identity,
+            ', and ', {in_public}, ' exists too. Name the table with its schema');
+    END IF;
+    "
+    )
+}
+
 fn indented_publications() -> String {
     publications().replace('\n', "\n    ")
 }
 
 fn block(plan: &Plan, variable: &str, statements: &str) -> String {
+    let names = plan.requests.iter().map(|choice| &choice.name);
+    let checks = names.filter(|name| !name.has_schema());
+    let statements = String::from_iter(checks.map(refuse_ambiguous)) + statements;
     let body = match plan.config.own_search_path() {
         None => format!("DECLARE\n    {variable};\nBEGIN\n    {statements}\nEND"),
         Some(path) => format!(

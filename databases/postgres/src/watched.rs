@@ -62,8 +62,9 @@ impl Watched {
     /// Write the name as in SQL: `settings`, `billing.plans` or `"User"`. The table needs a primary key, or a unique index
     /// on `NOT NULL` columns.
     ///
-    /// A name without a schema means the connection string's `schema`. Without that, it means the table in `public` if
-    /// there is one at the start, and otherwise the one on the `search_path`. Keys contain each schema but `public`.
+    /// A name without a schema means the connection string's `schema`. Without that, it means the table on the
+    /// `search_path` at the start, or else the one in `public`. If these are two tables, the start fails. Keys contain each
+    /// schema but `public`.
     ///
     /// # Errors
     /// [`Invalid`](Error::Invalid) if the name is malformed.

@@ -5,11 +5,10 @@ use postgres_protocol::escape::escape_literal;
 use super::name::{Name, PUBLIC};
 use crate::connection::wire::Connection;
 use crate::error::Error;
-use crate::warning::warn_once;
 
-/// Finds the tables that `public` lacks on the search path. `path` replaces the path of the session.
+/// Finds the tables that the search path has outside `public`. `path` replaces the path of the session.
 ///
-/// A table in `public` wins, because released programs follow that one.
+/// Fails if `public` has a table of the same name. Keys omit that schema, so the name could mean either table.
 pub(crate) async fn find(
     db: &mut Connection,
     tables: &[String],
@@ -40,14 +39,14 @@ pub(crate) async fn find(
             found.push(Name { schema, table });
         }
     }
-    for name in found.extract_if(.., |name| in_public.contains(&name.table)) {
-        let chosen = Name {
+    if let Some(name) = found.iter().find(|name| in_public.contains(&name.table)) {
+        let bare = Name {
             schema: PUBLIC.to_owned(),
             table: name.table.clone(),
         };
-        warn_once(&format!(
-            "table {chosen} means public.{chosen} here, but search_path finds {name}: name the table with its schema"
-        ));
+        return Err(Error::invalid(format!(
+            "table {bare} is ambiguous, because search_path finds {name}, and public.{bare} exists too: name the table with its schema"
+        )));
     }
     Ok(found)
 }
