@@ -160,12 +160,17 @@ class SecretKeyTest(tracker.Sqlite):
         self.serve_rules("grant invites", "columns invites=passcode,tag")
         self.assertEqual(self.granted(ANN), ["invites/hunter2"])
 
-    def test_other_commands_warn(self):
-        self.serve(self.source, *self.FLAGS, "--token-file", self.operator).says("passcode")
-        self.tail(self.source, *self.FLAGS).says("passcode")
-        run = self.start(KVWATCH, "run", self.source, *self.FLAGS, "--", "cat")
-        run.says("passcode")
-        run.terminate()
+    def test_other_commands_are_refused(self):
+        for command, *rest in [("serve", "--listen=0"), ("tail", "--once"), ("run", "--once", "--", "cat")]:
+            said = self.kvwatch(command, self.source, *self.FLAGS, *rest, status=1)
+            self.assertIn("unique column `passcode`", said)
+            self.assertNotIn("hunter2", said)
+
+    def test_primary_key_needs_no_listing(self):
+        self.commit("CREATE TABLE badges(id integer PRIMARY KEY, passcode text NOT NULL UNIQUE, tag text)")
+        self.commit(insert("badges", id=1, passcode="hunter2", tag="party"))
+        self.install("badges")
+        self.assertIn('"row":{"id":1,"tag":"party"}', self.kvwatch("tail", self.source, "--table=badges", "--columns=tag", "--once"))
 
 
 class ReadOnlySecretKeyTest(SecretKeyTest, tracker.ReadOnly):

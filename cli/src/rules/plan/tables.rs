@@ -194,8 +194,7 @@ impl<'a> Planner<'a> {
             }
             return Ok(());
         }
-        let has_readers =
-            self.keys.has_users && (self.keys.rules.grants.is_empty() || !table.rules.is_empty());
+        let has_readers = self.keys.rules.grants.is_empty() || !table.rules.is_empty();
         for column in self.key(nth) {
             // A unique column is often a secret, and nobody has declared it as the key.
             if shown.insert(column.name.clone()) && !column.is_primary {
