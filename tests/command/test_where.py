@@ -49,7 +49,9 @@ class ReadOnlyTest(CommandTest):
             ("--table todos --table notes --where todos.done=1", "notes/1 notes/2 todos/2"),
             ("--key todos=user_id --where done=0", "todos/7,1 todos/8,3"),
             ("--key todos=user_id --where done=0 --where user_id=7", "todos/7,1"),
-            ("--key todos=user_id --table notes --where user_id=8", "notes/1 notes/2 todos/8,3"),
+            ("--key todos=user_id --table notes --where todos.user_id=8", "notes/1 notes/2 todos/8,3"),
+            ("--key todos=user_id --table notes --where user_id=8 --where notes.user_id=8", "notes/2 todos/8,3"),
+            ("--key todos=user_id --key notes=user_id --where user_id=8", "notes/8,2 todos/8,3"),
             ("--key todos=user_id --table notes --where notes.user_id=8", "notes/2 todos/7,1 todos/7,2 todos/8,3"),
             ("--key todos=title --where title=NULL", "todos/'NULL',3"),
         ]:
@@ -69,6 +71,18 @@ class ReadOnlyTest(CommandTest):
         for follower in followers:
             changes = sorted(follower.json("type", "key", "row") for _ in range(2))
             self.assertEqual(changes, [("delete", "todos/1", None), ("put", "todos/2", {"id": 2, "title": None})])
+
+    def test_key_condition_skips_no_table(self):
+        for flags in ["--table notes", "--table notes --columns notes=body", "--key notes=body --where notes.body=b"]:
+            self.assertIn("all rows of `notes`", self.once(f"--key todos=user_id --where user_id=7 {flags}", status=1))
+
+    def test_key_condition_passes_tables_without_its_column(self):
+        flags = "--key todos=title --table notes --where title=milk"
+        if str(self.source).startswith("http"):
+            # Another server does not tell which columns a table has.
+            self.assertIn("TABLE.title", self.once(flags, status=1))
+        else:
+            self.assertEqual(re.findall(r'"key":"(.*?)"', self.once(flags)), ["notes/1", "notes/2", "todos/milk,1"])
 
     def test_a_missing_column_is_an_error(self):
         self.assertRegex(self.once("--table todos --table notes --where done=0", status=1), "`notes`.*`done`")

@@ -60,6 +60,14 @@ impl Catalog {
         generated.any(|name| name.eq_ignore_ascii_case(column))
     }
 
+    /// Whether the table has this column. Another server sends no columns, so its tables may have any.
+    pub(super) fn may_have(&self, table: &str, column: &str) -> bool {
+        let mut known = self.get(table).into_iter().flatten();
+        self.columns.is_none()
+            || known.any(|known| known.name.eq_ignore_ascii_case(column))
+            || self.is_generated(table, column)
+    }
+
     /// Whether the source has a table of this name.
     pub(super) fn follows(&self, name: &str) -> bool {
         let name = spell(name, &self.followed);

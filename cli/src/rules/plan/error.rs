@@ -112,6 +112,10 @@ pub(super) enum Cause {
     )]
     NotNarrowed(String, String),
     #[error(
+        "it narrows only the tables of --key, and would show all rows of `{table}`: write --where TABLE.{column}=VALUE for each table that it should filter"
+    )]
+    SkipsTable { table: String, column: String },
+    #[error(
         "the keys of `{0}` need `{1}` first: add --where {1}=VALUE, or reorder the columns of --key"
     )]
     SkipsColumn(String, String),

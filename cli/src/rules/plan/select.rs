@@ -3,6 +3,7 @@
 use kvwatch::{Selector, SelectorPart};
 use kvwatch_rows::{KeyColumn, RowKey, table};
 
+use super::catalog::table_name;
 use super::error::{Cause, PlanError};
 use super::tables::{Keyed, Planner};
 use crate::args::Condition;
@@ -12,7 +13,7 @@ impl Planner<'_> {
     ///
     /// A condition on any other column filters the rows, and leaves the selector as it is.
     pub(super) fn narrow(&mut self, keyed: &[Keyed]) -> Result<Selector, PlanError> {
-        let mut has_key_conditions = false;
+        let mut key_conditions = Vec::new();
         for condition in &self.keys.conditions {
             let has_column = |to: &Keyed| {
                 to.columns
@@ -20,7 +21,7 @@ impl Planner<'_> {
                     .any(|(column, _)| self.applies(condition, to, column))
             };
             if keyed.iter().any(has_column) {
-                has_key_conditions = true;
+                key_conditions.push(condition);
             } else {
                 self.add_filter(condition)
                     .map_err(|cause| cause.at(&condition.label))?;
@@ -43,13 +44,16 @@ impl Planner<'_> {
                     );
                 }
             }
-            if own.is_empty() && has_key_conditions {
+            if own.is_empty() && !key_conditions.is_empty() {
                 return Err(
                     Cause::NotNarrowed(to.table.clone(), to.columns[0].0.clone()).at("--where"),
                 );
             }
             narrowed.extend((!own.is_empty()).then(|| table(&to.table)));
             chosen.append(&mut own);
+        }
+        for condition in key_conditions {
+            self.refuse_skipped_table(condition, keyed)?;
         }
         if narrowed.is_empty() {
             return Ok(self.catalog.followed.clone());
@@ -67,6 +71,33 @@ impl Planner<'_> {
             return Err(Cause::AmongAllKeys.at("--key"));
         }
         Ok(Selector::any(others.into_iter().chain(chosen)))
+    }
+
+    /// Refuses a condition without a table if it would leave a table with that column unfiltered.
+    fn refuse_skipped_table(
+        &self,
+        condition: &Condition,
+        keyed: &[Keyed],
+    ) -> Result<(), PlanError> {
+        let column = &condition.name;
+        if column.contains('.') {
+            return Ok(());
+        }
+        for table in self.catalog.followed.parts().filter_map(table_name) {
+            let is_column = |name: &str| name.eq_ignore_ascii_case(column);
+            let is_narrowed = keyed
+                .iter()
+                .any(|to| to.table == table && to.columns.iter().any(|(name, _)| is_column(name)));
+            let has_own_condition = self.keys.conditions.iter().any(|other| {
+                let named = other.name.rsplit_once('.').filter(|_| !other.is_negated);
+                named.is_some_and(|(owner, name)| self.spell(owner) == table && is_column(name))
+            });
+            if !is_narrowed && !has_own_condition && self.catalog.may_have(&table, column) {
+                let column = column.clone();
+                return Err(Cause::SkipsTable { table, column }.at(&condition.label));
+            }
+        }
+        Ok(())
     }
 
     fn applies(&self, condition: &Condition, to: &Keyed, column: &str) -> bool {

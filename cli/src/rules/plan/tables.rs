@@ -261,8 +261,14 @@ pub(crate) fn needed_columns(
     hiding.find(|name| keys.rules.alias(name).is_none() && is_table(name))?;
     let named = keys.named_columns().filter(|(name, _)| is_table(name));
     let named = named.map(|(_, column)| column).chain(keys.common_columns());
-    let needed = Vec::from_iter(named.map(|column| column.trim_matches('"').to_owned()));
+    let mut needed = Vec::from_iter(named.map(|column| column.trim_matches('"').to_owned()));
     // The error for a misspelled column offers all the others.
     let exists = |column: &String| all.iter().any(|known| known.eq_ignore_ascii_case(column));
-    needed.iter().all(exists).then_some(needed)
+    if !needed.iter().all(exists) {
+        return None;
+    }
+    // A condition on a column of `--key` is refused if another table has that column, even a hidden one.
+    let compared = keys.conditions.iter().map(|flag| flag.name.clone());
+    needed.extend(compared.filter(exists));
+    Some(needed)
 }
