@@ -64,11 +64,13 @@ class PostgresTest(CommandTest):
     def test_lost_column_list_outlasts_a_reopened_source(self):
         self.cluster.sql("""
             SET ROLE app;
-            ALTER TABLE settings ADD old int, ADD hash text;
+            ALTER TABLE settings ADD old int;
             CREATE TABLE other(id int PRIMARY KEY, v int);
             CREATE PUBLICATION kvwatch_a FOR TABLE settings (name, value, old)
         """)
         tail = self.tail(self.url, "--table", "settings", "--table", "other", "--state")
+        self.cluster.sql("ALTER TABLE settings ADD hash text")
+        tail.says("next start will refuse table settings")
         # The new list ends the hub.
         self.cluster.sql("""
             SET ROLE app;
@@ -112,17 +114,23 @@ class PostgresTest(CommandTest):
 
     def test_advised_flag_outlasts_a_column_list(self):
         self.cluster.sql("SET ROLE app; ALTER TABLE settings ADD hash text; CREATE PUBLICATION kvwatch_a FOR TABLE settings (name, value)")
-        advice = self.tail(self.url, "--table", "settings").says("only a column list hides.*?`(.*?)`")[1]
+        advice = re.search("only a column list hides.*?`(.*?)`", self.kvwatch("tail", self.url, "--once", status=1))[1]
+        self.assertEqual(self.first_row(*advice.split())[1], {"name": "port", "value": 80})
+        self.kvwatch("status", self.url)
+        self.kvwatch("install", self.url, "--table", "settings")
         self.kvwatch("remove", self.url)
         self.assertEqual(self.first_row("--table", "settings", *advice.split())[1], {"name": "port", "value": 80})
 
-    def test_list_that_is_narrower_than_grants_warns(self):
+    def test_list_that_is_narrower_than_grants_is_refused(self):
         self.cluster.sql("""
             CREATE ROLE narrow LOGIN PASSWORD 'a'; SET ROLE app; ALTER TABLE settings ADD hash text, ADD other int;
             GRANT SELECT (name, value, hash) ON settings TO narrow; CREATE PUBLICATION kvwatch_a FOR TABLE settings (name, value)
         """)
         self.addCleanup(self.cluster.sql, "DROP OWNED BY narrow; DROP ROLE narrow")
-        self.tail(self.cluster.url("narrow:a"), "--table", "settings").says("only a column list hides")
+        tail = ["tail", self.cluster.url("narrow:a"), "--table", "settings", "--once"]
+        self.assertRegex(self.kvwatch(*tail, status=1), "only a column list hides.*--columns.*grant")
+        self.cluster.sql("SET ROLE app; REVOKE SELECT (hash) ON settings FROM narrow")
+        self.assertIn('"row":{"name":"port","value":80}', self.kvwatch(*tail))
 
     def test_hidden_columns_take_no_memory(self):
         self.cluster.sql("ALTER TABLE settings ADD old int, ADD large text DEFAULT repeat('x', 4000)")

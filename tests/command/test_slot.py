@@ -165,7 +165,8 @@ class RightsTest(SlotTest):
 
     def test_a_followers_column_list_applies(self):
         self.execute("CREATE PUBLICATION kvwatch_list FOR TABLE events(id); INSERT INTO events VALUES(1, 'secret')")
-        self.assertEqual(self.drain()[0]["row"], {"id": 1})
+        self.assertIn("only a column list", self.refusal())
+        self.assertEqual(self.drain("--columns=events=id")[0]["row"], {"id": 1})
 
     def test_a_dropped_table_loses_no_value(self):
         self.execute("GRANT SELECT ON events TO reader; INSERT INTO events VALUES(1, 'a'); DROP TABLE events")

@@ -83,6 +83,18 @@ class ColumnsTest(SlotTest):
         self.assertEqual(self.drain("--columns=events=secret:=")[0]["row"], {"id": 1})
         self.assertIn("column list", self.messages)
 
+    def test_column_list_alone_is_refused(self):
+        self.execute("ALTER PUBLICATION slot_mail_kvwatch SET TABLE events(id, body), other")
+        self.install()
+        self.execute("INSERT INTO events VALUES(1, 'ada', 'hidden')")
+        self.assertRegex(self.refusal(), "only a column list hides.*--columns events=id,body`.*grant")
+        self.kvwatch("status", self.url)
+        self.assertEqual(self.rows("id,body"), [{"id": 1, "body": "ada"}])
+        self.execute("INSERT INTO events VALUES(2, 'bob', 'hidden')")
+        self.assertEqual(self.drain(url=self.reader)[0]["row"], {"id": 2, "body": "bob"})
+        eventually(lambda: not self.slot("active"))
+        self.kvwatch("remove", self.url, "--slot=mail")
+
     def test_column_list_keeps_a_rename_certain(self):
         self.execute("ALTER PUBLICATION slot_mail_kvwatch SET TABLE events(id, body)")
         self.install()

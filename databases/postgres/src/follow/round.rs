@@ -74,6 +74,9 @@ impl Round {
                     "it has no primary key, and its unique index would change all keys: add a primary key, or restart the follower",
                 ));
             }
+            if state.shown.is_empty() {
+                plan.safeguards.lists.check_start(table)?;
+            }
             plan.safeguards.lists.apply(table);
             table.warn_of_rival_key();
         }

@@ -10,6 +10,7 @@ use super::state::SlotName;
 use crate::catalog::PREAMBLE;
 use crate::catalog::choice::Columns;
 use crate::catalog::key::{Preference, key_index};
+use crate::catalog::lists::only_a_list;
 use crate::catalog::name::Name;
 use crate::catalog::rights::row_security_refusal;
 use crate::catalog::table::unlisted_by;
@@ -40,6 +41,8 @@ pub(super) struct CurrentColumn {
     pub(super) name: String,
     pub(super) number: u16,
     is_readable: bool,
+    /// Whether the role has the right to it, whatever column lists say.
+    is_granted: bool,
     is_generated: bool,
     /// Whether the slot's publication has it in its list of columns, or has no list.
     pub(super) is_published: bool,
@@ -107,6 +110,20 @@ impl Access {
             .iter()
             .filter(|column| column.in_key.is_some() || (reads_none && self.index.is_none()));
         self.require_key(table, key.map(|column| &*column.name))
+    }
+
+    /// Fails if only a column list hides a column. A later consumer could not tell that a migration has removed the list.
+    pub(super) fn check_lists(&self, table: &Subject<'_>) -> Result<(), Error> {
+        let is_listed = |column: &&CurrentColumn| column.is_readable && column.is_published;
+        let granted = || self.stored().filter(|column| column.is_granted);
+        if *table.chosen != Columns::All || granted().all(|column| is_listed(&column)) {
+            return Ok(());
+        }
+        let listed = granted().filter(is_listed).map(|column| &*column.name);
+        Err(Error::Table {
+            table: table.name.to_string(),
+            reason: only_a_list(table.name, listed),
+        })
     }
 
     /// Fails if a column of a key is known to be hidden.
@@ -229,6 +246,7 @@ fn query(tables: &[Subject<'_>], slot: &SlotName) -> String {
                     OR (SELECT pg_has_role(pubowner, 'USAGE') FROM pg_publication WHERE pubname = '{publication}'), false),
             'columns', ARRAY(SELECT json_build_object('name', attname, 'number', attnum, 'is_generated', attgenerated <> '',
                     'is_settled', (age(pg_attribute.xmin) > {horizon}) IS TRUE,
+                    'is_granted', has_column_privilege(attrelid, attnum, 'SELECT'),
                     'is_published', prattrs IS NULL OR attnum = ANY(prattrs::int2[]),
                     'may_have_moved', attnum <> row_number() OVER (ORDER BY attnum) OR c.oid <> wanted.id,
                     'in_key', array_position(key, attnum), 'is_readable', {unlisted_by} IS NULL

@@ -65,6 +65,7 @@ impl Rights {
             .zip(&subjects)
         {
             access.check(subject.name)?;
+            access.check_lists(subject)?;
         }
         Ok(rights)
     }

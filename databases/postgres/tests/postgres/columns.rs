@@ -53,7 +53,13 @@ fn only_another_list_widens_a_running_follower() {
     let publication = db.sql("SELECT pubname FROM pg_publication");
     let alter = format!("ALTER PUBLICATION {publication} SET TABLE t");
     db.sql(&format!("{alter} (id, x)"));
-    let (_, driver) = watched(&db.url(), &["t"]).or_poll(POLL).spawn().unwrap();
+    let start = || watched(&db.url(), &["t"]).or_poll(POLL).spawn();
+    let error = start().unwrap_err();
+    assert!(error.to_string().contains("table_columns"), "{error}");
+    db.sql(&alter);
+    let (_, driver) = start().unwrap();
+    db.sql(&format!("{alter} (id, x)"));
+    assert_eq!(first_row(&driver), r#"{"id":1,"x":null}"#);
     for sql in [
         "ALTER TABLE t DROP x CASCADE",
         "ALTER TABLE t RENAME hash TO h",
