@@ -124,3 +124,61 @@ class PostgresTest(ReadOnlyTest):
 class PostgresRelayTest(PostgresTest):
     def create(self):
         return self.serve(super().create(), "--table", "todos", "--table", "notes").url
+
+
+class SpellingsTest(CommandTest):
+    """PostgreSQL reads a constant as the type of its column."""
+
+    def setUp(self):
+        super().setUp()
+        self.cluster = self.enterContext(Cluster("wal_level = logical", "timezone = 'Asia/Tokyo'"))
+        self.url = self.cluster.url()
+        self.cluster.sql(r"""
+            CREATE EXTENSION citext; CREATE DOMAIN price AS numeric(9,2);
+            CREATE TABLE t(id int PRIMARY KEY, v price, n numeric, at timestamptz, u uuid, span interval, ip inet,
+                code char(4), bytes bytea, j jsonb, f real, name text, mail citext);
+            INSERT INTO t VALUES
+                (1, 0, 1.50, '2027-01-05 09:00Z', 'a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11', '1 hour', '::1', 'ab', '\xff', '{"a": 1}', 0.1, '1.0', 'Ann');
+            INSERT INTO t(id, v, n) VALUES (2, 10, 1.5), (3, 100, 150)
+        """)
+
+    def ids(self, flags, source=None):
+        output = self.kvwatch("tail", source or self.url, "--once", "--table=t", *shlex.split(flags))
+        return " ".join(sorted(re.findall(r'"row":\{"id":(\d+)', output)))
+
+    def test_constants_match_as_in_sql(self):
+        for condition in [
+            "v=0", "v=0.00", "v=-0", "v=0.001", "v=10", "v=1e2", "n=1.5", "n=1.500", "n=150", "n=15", "id=002",
+            "at=2027-01-05T10:00+01:00", "at=2027-01-05 09:00:00+00", "u=A0EEBC999C0B4EF8BB6D6BB9BD380A11", "span=60 min",
+            "ip=0:0::1", "code=ab", "code=a", r"bytes=\xFF", 'j={"a":1}', "f=0.10",
+        ]:
+            column, value = condition.split("=")
+            expected = self.cluster.sql(f"SELECT string_agg(id::text, ' ' ORDER BY id) FROM t WHERE {column} = '{value}'")
+            for key in ["", f"--key t={column}"]:
+                with self.subTest(condition, key=key):
+                    self.assertEqual(self.ids(f"{key} --where {shlex.quote(condition)}"), expected)
+        self.assertEqual(self.ids("--where id=2.0"), "2")
+        self.assertEqual(self.ids("--key t=id,n,v --where id=1 --where id=2 --where n=1.5 --where v=10"), "2")
+
+    def test_text_and_relays_compare_bytes(self):
+        for condition, ids in [("name=1", ""), ("name=1.0", "1"), ("mail=ann", ""), ("mail=Ann", "1")]:
+            self.assertEqual(self.ids(f"--where {condition}"), ids, condition)
+        relay = self.serve(self.url, "--table=t").url
+        self.assertEqual([self.ids(f"--where v={value}", relay) for value in ["0", "0.00"]], ["", "1"])
+
+    def test_unusable_constants_are_refused(self):
+        for flags, cause in [
+            ("--where v=free", 'numeric: "free"'),
+            ("--where at=today", "fixed date"),
+            ("--key t=v --where v=0 --prefix t/NULL,", "as a --where"),
+        ]:
+            self.assertIn(cause, self.kvwatch("tail", self.url, "--once", "--table=t", *flags.split(), status=1))
+
+    def test_constants_follow_a_new_type(self):
+        self.kvwatch("install", self.url, "--table=t")
+        tail = self.tail(self.url, "--where=v=0", "--where=at=2027-01-05", "--state")
+        self.cluster.sql("""ALTER TABLE t ALTER v TYPE numeric(9,3), ALTER at TYPE timestamp;
+            INSERT INTO t(id, v, at) VALUES (4, 0, '2027-01-05')""")
+        while (key := tail.json("key")[0]) is None:
+            pass
+        self.assertEqual(key, "t/4")

@@ -61,7 +61,7 @@ pub(crate) const PACKAGES: &[(&str, Layers)] = &[
         "databases/postgres",
         &[
             "watched",
-            "driver report script slot",
+            "constants driver report script slot",
             "follow table_watcher upkeep",
             "copy encode plan",
             "catalog pgoutput",

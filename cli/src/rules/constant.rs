@@ -25,6 +25,32 @@ impl Hash for Constant {
     }
 }
 
+/// The part of a value that a comparison ignores.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Padding {
+    None,
+    /// The zeros at the end of the fraction of PostgreSQL's `numeric`.
+    Zeros,
+    /// The spaces at the end of PostgreSQL's `char(n)`.
+    Spaces,
+}
+
+impl Padding {
+    pub(super) fn strip(self, mut cell: Cell) -> Cell {
+        if let Cell::Text(text) = &mut cell {
+            match self {
+                Self::Zeros if text.contains(&b'.') => {
+                    while text.pop_if(|byte| *byte == b'0').is_some() {}
+                    text.pop_if(|byte| *byte == b'.');
+                }
+                Self::Spaces => while text.pop_if(|byte| *byte == b' ').is_some() {},
+                Self::None | Self::Zeros => {}
+            }
+        }
+        cell
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::HashSet;

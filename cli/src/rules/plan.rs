@@ -7,6 +7,7 @@ mod conditions;
 mod error;
 mod grants;
 mod select;
+mod spellings;
 mod surprises;
 mod tables;
 
@@ -28,6 +29,8 @@ pub(crate) struct Plan {
     pub(crate) selector: Selector,
     pub(crate) keyed: Vec<Keyed>,
     pub(crate) policy: Arc<Policy>,
+    /// The types and words that need [`Catalog::spellings`].
+    pub(crate) constants: BTreeSet<(String, String)>,
 }
 
 /// Returns the plan, and warnings about flags that probably do not work as meant.
@@ -50,6 +53,7 @@ pub(crate) fn resolve(
         selector,
         keyed,
         policy: Arc::new(planner.policy),
+        constants: planner.constants,
     };
     Ok((plan, planner.warnings))
 }

@@ -7,7 +7,7 @@ use kvwatch::Selector;
 use kvwatch::mirror::View;
 use kvwatch_rows::schema::Kind;
 
-use super::constant::Constant;
+use super::constant::{Constant, Padding};
 use super::group::{Group, MEMBERS};
 use super::list::List;
 use super::value::Shape;
@@ -65,6 +65,8 @@ pub(super) struct Condition {
     pub(super) column: String,
     /// The column must have one of these, or none if the test is negated.
     pub(super) values: HashSet<Constant>,
+    /// The values lack it, and rows may have it.
+    pub(super) padding: Padding,
     pub(super) is_negated: bool,
 }
 

@@ -1,19 +1,21 @@
 //! A source that derives from the one that the user names, by a [`Plan`].
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use kvwatch::mirror::{Snapshot, View};
 use kvwatch::{Change, Selector};
+use kvwatch_postgres::Error as PostgresError;
 use kvwatch_rows::RekeyError;
 use kvwatch_rows::derived::{self, Derivation};
 use kvwatch_rows::schema::Schema;
 
 use super::origin::{Kind, Origin};
 use super::store::Follower;
-use crate::args::Keys;
+use crate::args::{Keys, connection};
+use crate::database::postgres::{choose, explain};
 use crate::error::Error;
 use crate::rules::{self, Catalog, Grants, Plan, Rows};
 use crate::terminal::say;
@@ -47,7 +49,8 @@ pub(super) async fn derive(
 ) -> Result<Origin, Error> {
     let schema = base.schema.clone().unwrap_or_default();
     let version = schema.version();
-    let catalog = Catalog::read(&base.selector, base.schema.as_ref(), earlier);
+    let mut catalog = Catalog::read(&base.selector, base.schema.as_ref(), earlier);
+    spell_constants(keys, &mut catalog)?;
     // Rules that have fit before may be halfway through a migration.
     let may_heal = earlier.is_some() && !keys.rules.grants.is_empty();
     let (plan, warnings) = match rules::resolve(keys, &catalog) {
@@ -92,6 +95,31 @@ pub(super) async fn derive(
     derived.grants = grants;
     derived.base = Some(Box::new(base));
     Ok(derived)
+}
+
+/// Asks PostgreSQL how rows spell the constants of the flags.
+fn spell_constants(keys: &Keys, catalog: &mut Catalog) -> Result<(), Error> {
+    let Some(connection) = connection(&keys.source) else {
+        return Ok(());
+    };
+    catalog.spellings = Some(BTreeMap::new());
+    let constants = match rules::resolve(keys, catalog) {
+        Ok((plan, _)) if !plan.constants.is_empty() => Vec::from_iter(plan.constants),
+        // The caller reports flags that do not fit.
+        _ => return Ok(()),
+    };
+    let cells = match choose(connection, &[])?.spell_constants(constants.clone()) {
+        Ok(cells) => cells,
+        // This class has the errors of invalid values. A migration may still change the type.
+        Err(PostgresError::Server { code, message }) if code.starts_with("22") => {
+            return Err(Error::Refused(format!(
+                "a condition's value does not fit its column ({message}): write it as in SQL"
+            )));
+        }
+        Err(error) => return Err(explain(error)),
+    };
+    catalog.spellings = Some(constants.into_iter().zip(cells).collect());
+    Ok(())
 }
 
 /// Like a lock, this is waited for even at the start.

@@ -58,6 +58,7 @@
 
 mod catalog;
 mod connection;
+mod constants;
 mod copy;
 mod driver;
 mod encode;

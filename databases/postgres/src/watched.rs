@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvwatch::{Builder, Hub};
+use kvwatch_rows::encoding::Cell;
 
 use crate::catalog::choice::{Choice, Columns};
 use crate::connection::config::Config;
@@ -12,7 +13,7 @@ use crate::error::Error;
 use crate::plan::{Plan, Safeguards};
 use crate::report::{self, Report};
 use crate::slot::{Slot, SlotReport};
-use crate::{script, slot, thread, upkeep};
+use crate::{constants, script, slot, thread, upkeep};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -248,6 +249,12 @@ impl Watched {
     /// The errors of connecting.
     pub fn slots(&self) -> Result<Vec<SlotReport>, Error> {
         thread::run(slot::upkeep::list(self.plan.detached()))
+    }
+
+    /// Converts pairs of a type's name, which must come from the server, and a text to the values of rows. This is not part of the API.
+    #[doc(hidden)]
+    pub fn spell_constants(&self, constants: Vec<(String, String)>) -> Result<Vec<Cell>, Error> {
+        thread::run(constants::spell(self.plan.detached(), constants))
     }
 
     fn require_table(&self) -> Result<(), Error> {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use kvwatch::{Selector, SelectorPart};
 use kvwatch_rows::RowKey;
+use kvwatch_rows::encoding::Cell;
 use kvwatch_rows::schema::{Column, Schema};
 
 #[derive(Clone, Debug)]
@@ -14,6 +15,8 @@ pub(crate) struct Catalog {
     /// The tables and names of the columns that only an earlier catalog had.
     pub(super) lost: BTreeSet<(String, String)>,
     generated: HashMap<String, Vec<String>>,
+    /// The values of constants, by their types and words. Only PostgreSQL has them.
+    pub(crate) spellings: Option<BTreeMap<(String, String), Cell>>,
 }
 
 impl Catalog {
@@ -47,6 +50,7 @@ impl Catalog {
             columns,
             lost,
             generated: schema.map(Schema::generated).unwrap_or_default(),
+            spellings: earlier.and_then(|catalog| catalog.spellings.clone()),
         }
     }
 

@@ -69,7 +69,12 @@ impl Planner<'_> {
     }
 
     /// Leaves out the rows that fail a `--where`.
-    fn restrict(&mut self, nth: usize, column: &str, flag: &args::Condition) -> Result<(), Cause> {
+    pub(super) fn restrict(
+        &mut self,
+        nth: usize,
+        column: &str,
+        flag: &args::Condition,
+    ) -> Result<(), Cause> {
         let condition = self.filter(nth, column, flag)?;
         add_alternative(&mut self.policy.tables[nth].conditions, condition);
         Ok(())
@@ -154,9 +159,12 @@ impl Planner<'_> {
                 return Err(Cause::NoText);
             }
         }
+        let padding = self.padding(&column);
+        let values = values.into_iter().map(|cell| Constant(padding.strip(cell)));
         Ok(Condition {
             column: column.name,
-            values: values.into_iter().map(Constant).collect(),
+            values: values.collect(),
+            padding,
             is_negated: flag.is_negated,
         })
     }

@@ -96,6 +96,14 @@ pub(super) enum Cause {
     #[error("the column has no text: write a number, true, false or NULL")]
     NoText,
     #[error(
+        "a condition compares with a constant, and this time moves: write a fixed date or time"
+    )]
+    MovingTime,
+    #[error(
+        "keys spell a `numeric` or `char(n)` in several ways, so --where filters the rows of `{0}`: write this prefix as a --where too"
+    )]
+    PrefixBesideFilter(String),
+    #[error(
         "it filters the rows of tables: name them with --table, or select keys with --prefix alone"
     )]
     NoTables,

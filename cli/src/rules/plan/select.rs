@@ -7,6 +7,7 @@ use super::catalog::table_name;
 use super::error::{Cause, PlanError};
 use super::tables::{Keyed, Planner};
 use crate::args::Condition;
+use crate::rules::constant::Padding;
 
 impl Planner<'_> {
     /// Narrows each table of `--key` to its prefixes and conditions, if it has any.
@@ -30,7 +31,7 @@ impl Planner<'_> {
         let mut narrowed = Vec::new();
         let mut chosen = Vec::new();
         for to in keyed {
-            let mut own = self.by_values(to)?;
+            let (mut own, filters_rows) = self.by_values(to)?;
             for (name, rest) in self
                 .keys
                 .prefixes
@@ -38,10 +39,11 @@ impl Planner<'_> {
                 .filter_map(|prefix| prefix.split_once('/'))
             {
                 if self.find(name) == self.find(&to.table) {
-                    own.push(
-                        by_prefix(to, rest)
-                            .map_err(|cause| cause.at(format!("--prefix {name}/{rest}")))?,
-                    );
+                    let label = format!("--prefix {name}/{rest}");
+                    if filters_rows {
+                        return Err(Cause::PrefixBesideFilter(to.table.clone()).at(label));
+                    }
+                    own.push(by_prefix(to, rest).map_err(|cause| cause.at(label))?);
                 }
             }
             if own.is_empty() && !key_conditions.is_empty() {
@@ -111,10 +113,13 @@ impl Planner<'_> {
     }
 
     /// Selects each combination of the values of the leading columns.
-    fn by_values(&mut self, to: &Keyed) -> Result<Vec<Selector>, PlanError> {
+    ///
+    /// No prefix covers both `1.5` and `1.50`. From such a column on, the conditions filter rows, and this also returns `true`.
+    fn by_values(&mut self, to: &Keyed) -> Result<(Vec<Selector>, bool), PlanError> {
         let nth = self.add(&to.table);
         let mut keys = vec![RowKey::new(&to.table)];
         let mut skipped = None;
+        let mut filters_rows = false;
         for (name, _) in &to.columns {
             let column = self.column(nth, name).unwrap_or_default();
             let mut longer = Vec::new();
@@ -123,6 +128,12 @@ impl Planner<'_> {
                     continue;
                 }
                 let label = &condition.label;
+                filters_rows |= self.padding(&column) != Padding::None;
+                if filters_rows {
+                    self.restrict(nth, name, condition)
+                        .map_err(|cause| cause.at(label))?;
+                    continue;
+                }
                 if let Some(skipped) = skipped {
                     return Err(Cause::SkipsColumn(to.table.clone(), skipped).at(label));
                 }
@@ -148,11 +159,8 @@ impl Planner<'_> {
                 keys = longer;
             }
         }
-        Ok(keys
-            .iter()
-            .filter(|key| !key.is_empty())
-            .map(RowKey::prefix)
-            .collect())
+        let selected = keys.iter().filter(|key| filters_rows || !key.is_empty());
+        Ok((selected.map(RowKey::prefix).collect(), filters_rows))
     }
 }
 

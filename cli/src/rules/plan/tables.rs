@@ -28,6 +28,8 @@ pub(super) struct Planner<'a> {
     /// The conditions of `--where` beside rules, by the name that they test. It may be a table that only sets use.
     pub(super) wheres: BTreeMap<String, Vec<Condition>>,
     pub(super) warnings: BTreeSet<String>,
+    /// The types and words that the server must spell.
+    pub(super) constants: BTreeSet<(String, String)>,
 }
 
 impl<'a> Planner<'a> {
@@ -39,6 +41,7 @@ impl<'a> Planner<'a> {
             policy: Policy::default(),
             wheres: BTreeMap::new(),
             warnings: BTreeSet::new(),
+            constants: BTreeSet::new(),
         };
         for flag in &keys.key_columns {
             if planner.find(&flag.table).is_some() {
@@ -144,7 +147,11 @@ impl<'a> Planner<'a> {
                 "{label}: the enum has no label {word:?}: choose among {labels}"
             ));
         }
-        value::from_word(word, column.kind).ok_or_else(|| Cause::NoBoolean(word.to_owned()))
+        let mut values =
+            value::from_word(word, column.kind).ok_or_else(|| Cause::NoBoolean(word.to_owned()))?;
+        let spelled = self.spelling(column, word)?;
+        values.extend(spelled.filter(|cell| !values.contains(cell)));
+        Ok(values)
     }
 
     /// Applies `--columns`. A flag that hides nothing, such as one with a misspelled table, is an error.

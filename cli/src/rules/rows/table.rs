@@ -58,7 +58,9 @@ impl Table {
 impl Row<'_> {
     pub(super) fn meets(&self, conditions: &[Condition]) -> Result<bool, RekeyError> {
         for condition in conditions {
-            let cell = self.columns.cell(&condition.column)?;
+            let cell = condition
+                .padding
+                .strip(self.columns.cell(&condition.column)?);
             if condition.values.contains(&Constant(cell)) == condition.is_negated {
                 return Ok(false);
             }
