@@ -27,7 +27,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, sleep_until, timeout_at};
 use tonic::Status;
 
-use self::grpc_proxy::Sharing;
+use self::grpc_proxy::own_range;
 use super::answers::{from_etcd, is_compacted, is_final, is_too_large};
 use super::audit::Audits;
 use super::connection::Connection;
@@ -81,8 +81,7 @@ pub(super) struct Session {
     bulk: Bulk,
     /// Whether the source reads the previous values of this watch itself.
     reads_previous: bool,
-    sharing: Sharing,
-    /// Whether `reads_previous` or `sharing` must change, which takes a new watch. Only a response sets this flag: during
+    /// Whether `reads_previous` must change, which takes a new watch. Only a response sets this flag: during
     /// silence, etcd may be preparing a large response, and a new watch would discard that work.
     must_reopen: bool,
     /// The number of failures since the watch was healthy.
@@ -158,7 +157,6 @@ impl Session {
             needs_fragments: false,
             bulk: Bulk::default(),
             reads_previous: false,
-            sharing: Sharing::Allowed,
             must_reopen: false,
             failures: 0,
             live_since: None,
@@ -356,16 +354,17 @@ impl Session {
 
     /// Opens a watch from revision `start` inclusive.
     async fn open(&mut self, connection: &Connection, start: Revision) -> Result<(), Status> {
-        let cursor = self.machine.cursor();
-        let unread = start.max(cursor);
+        let unread = start.max(self.machine.cursor());
         // A watch that starts far back may meet bulk writes, so its distance helps to decide who reads the previous values.
         self.bulk.note_distance(self.machine.distance(unread));
         (self.reads_previous, self.must_reopen) = (self.should_read_previous(), false);
         let prev_kv = self.options.asks_for_prev_values() && !self.reads_previous;
 
-        let has_stalled = self.stall_backoff.has_stalled_at(cursor);
-        self.sharing = Sharing::choose(connection, unread, has_stalled).await?;
-        let range = self.sharing.range(connection).await;
+        let range = if connection.is_grpc_proxy {
+            own_range(connection).await
+        } else {
+            self.range.to_wire()
+        };
         let opened = connection.open(range, start, prev_kv, self.needs_fragments);
         self.watch = Some(opened.await?);
         self.opened = tokio::time::Instant::now();
@@ -507,8 +506,7 @@ impl Session {
         self.bulk
             .note_events(&response.events, self.machine.cursor());
         let received = self.machine.received(response);
-        self.must_reopen = self.reads_previous != self.should_read_previous()
-            || matches!(self.sharing, Sharing::From(end) if end <= self.machine.cursor());
+        self.must_reopen = self.reads_previous != self.should_read_previous();
         received.map_err(|reason| cancelled(&reason))
     }
 

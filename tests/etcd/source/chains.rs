@@ -1,6 +1,6 @@
 //! A source that reconnects behind a backlog, through each chain of proxies.
 //!
-//! The servers differ in what a response's header names, and `etcd grpc-proxy` loses events if it shares a watch too early.
+//! The servers differ in what a response's header names, and `etcd grpc-proxy` loses events if it shares a watch.
 
 use std::any::Any;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use super::grpc_proxy::{GrpcProxy, follow, next_revision};
 use super::relay::{Answers, Relay};
 use super::{address, put_all};
 
-/// Three watches suffice: the first, one for the backlog, and a shared one. A busy machine may cause a few reconnects.
+/// Two watches suffice: one before the outage, and one after it. A busy machine may cause a few reconnects.
 const MAX_WATCHES: usize = 10;
 
 #[derive(Clone, Copy)]

@@ -1,15 +1,16 @@
 //! Sources behind `etcd grpc-proxy`, which keeps their watches open while etcd restarts.
 
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kvwatch::{RecvError, RecvTimeoutError, Selector, Watcher};
 use kvwatch_etcd::source::{EtcdSource, SourceHandle};
 use kvwatch_etcd::wire::etcdserverpb::{CompactionRequest, WatchCreateRequest};
-use kvwatch_tests::etcd::{Client, Cluster, free_port, patient_source, until_answered};
+use kvwatch_tests::etcd::{Client, Cluster, Etcdctl, free_port, patient_source, until_answered};
 use kvwatch_tests::{HANG, eventually};
 use tokio::time::timeout;
 
+use super::relay::{Answers, Relay};
 use super::{address, connect_to_cluster, put_all};
 
 /// etcd's own proxy.
@@ -56,12 +57,7 @@ struct Proxied {
 
 impl Proxied {
     async fn start() -> Self {
-        Self::start_with(&[]).await
-    }
-
-    /// Starts etcd with further arguments.
-    async fn start_with(arguments: &[&str]) -> Self {
-        let cluster = Cluster::start_with(&[arguments]);
+        let cluster = Cluster::start(1);
         let endpoint = cluster.endpoints().remove(0);
         // A proxy that starts before etcd fails its first calls.
         let _it_listens = Client::connect(address(&endpoint)).await;
@@ -235,9 +231,8 @@ async fn gets_a_whole_backlog(keys: &[String], select: fn(EtcdSource) -> EtcdSou
     eventually("the first source is current", || {
         Some(&current.source().hub().revision()) >= backlog.last()
     });
-    let of_one_source = etcd.watches();
 
-    // This source catches up first, and keeps the watch of its backlog until the next event.
+    // This source catches up first, so the proxy has a second watch that is current.
     tokio::spawn(early.run());
     eventually("the second source is current", || {
         Some(&early_hub.revision()) >= backlog.last()
@@ -246,14 +241,6 @@ async fn gets_a_whole_backlog(keys: &[String], select: fn(EtcdSource) -> EtcdSou
     assert_eq!(next_revision(&mut watcher), backlog[0]);
     backlog.push(etcd.put("k/a", "2").await);
     for &written in &backlog[1..] {
-        assert_eq!(next_revision(&mut watcher), written);
-    }
-
-    // The sources share one watch again. The proxy merges watches only when they get a response.
-    let deadline = Instant::now() + HANG;
-    while etcd.watches() > of_one_source {
-        assert!(Instant::now() < deadline, "the watches stay apart");
-        let written = etcd.put("k/a", "3").await;
         assert_eq!(next_revision(&mut watcher), written);
     }
 }
@@ -270,28 +257,110 @@ async fn single_key_gets_its_whole_backlog() {
     gets_a_whole_backlog(&keys, |source| source.key("k/a")).await;
 }
 
-/// A resumed watch starts at the last event. The quiet revisions since then are no backlog, once the source has passed them.
 #[tokio::test(flavor = "multi_thread")]
-async fn quiet_range_stops_reopening_its_watch() {
-    let mut etcd = Proxied::start_with(&["--experimental-watch-progress-notify-interval=1s"]).await;
-    let (first, mut watcher) = follow(|| etcd.source()).await;
-    let (second, mut other_watcher) = follow(|| etcd.source()).await;
-    let written = etcd.put("k/a", "1").await;
-    assert_eq!(next_revision(&mut watcher), written);
-    assert_eq!(next_revision(&mut other_watcher), written);
-    put_all(&etcd.client().await, &vec!["other".to_owned(); 700]).await;
-
-    etcd.restart_proxy().await;
-    for handle in [&first, &second] {
-        eventually("it has reconnected", || handle.status().reconnects > 0);
+async fn each_source_has_its_own_watch() {
+    let etcd = Proxied::start().await;
+    let mut watchers = Vec::new();
+    let mut counts = Vec::new();
+    for _ in 0..3 {
+        let (handle, watcher) = follow(|| etcd.source()).await;
+        watchers.push((handle, watcher));
+        // The proxy merges watches only when they get a response.
+        for _ in 0..20 {
+            let written = etcd.put("k/a", "1").await;
+            for (_, watcher) in &mut watchers {
+                assert_eq!(next_revision(watcher), written);
+            }
+        }
+        counts.push(etcd.watches());
     }
-    // Sources that kept reopening their watches would send requests between any two progress notifications.
-    let requests = r#"grpc_server_msg_received_total{grpc_method="Watch",grpc_service="etcdserverpb.Watch",grpc_type="bidi_stream"}"#;
-    eventually("etcd gets no further requests", || {
-        let before = etcd.cluster.metric(0, requests);
-        std::thread::sleep(Duration::from_secs(3));
-        etcd.cluster.metric(0, requests) == before
+    assert_eq!(counts, [counts[0], counts[0] + 1, counts[0] + 2]);
+}
+
+/// The proxy merges the watches of one range although some are behind, which can move a current client past events.
+#[tokio::test(flavor = "multi_thread")]
+async fn other_clients_backlogs_cause_no_loss() {
+    let etcd = Proxied::start().await;
+    let writer = etcd.client().await;
+    let old = put_all(&writer, &vec!["k/old".to_owned(); 12_000]).await;
+    let (handle, mut watcher) = follow(|| etcd.source()).await;
+    let other = Client::connect(&etcd.proxy.address).await;
+    let watch_from = async |start: u64| {
+        let create = WatchCreateRequest {
+            key: "k/".into(),
+            range_end: "k0".into(),
+            start_revision: start.cast_signed(),
+            ..WatchCreateRequest::default()
+        };
+        let mut watch = other.watch_with(create).await.unwrap();
+        tokio::spawn(async move { while watch.next().await.is_ok() {} });
+    };
+
+    let mut written = Vec::new();
+    for number in 0..600 {
+        let revision = writer.put(&format!("k/{number}"), "1").await.unwrap();
+        written.push(revision.cast_unsigned());
+        match number % 200 {
+            50 => watch_from(old[0]).await,
+            75 | 100 | 125 => watch_from(written[number - 20]).await,
+            _ => {}
+        }
+        // The writes must last while etcd sends the backlogs, a batch every 100 ms.
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    written.push(etcd.put("k/last", "1").await);
+    for revision in written {
+        assert_eq!(next_revision(&mut watcher), revision);
+    }
+    assert_eq!((handle.status().resets, handle.status().resyncs), (0, 0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn roles_need_only_their_own_keys() {
+    let etcd = Proxied::start().await;
+    let etcdctl = Etcdctl::new(&etcd.cluster.endpoints()[0]);
+    for command in [
+        "user add root:secret",
+        "user add prefix:secret",
+        "role add prefix",
+        "role grant-permission prefix read k/ --prefix",
+        "user grant-role prefix prefix",
+        "user add key:secret",
+        "role add key",
+        "role grant-permission key read k/a",
+        "user grant-role key key",
+        "auth enable",
+    ] {
+        let _answer = etcdctl.run(&Vec::from_iter(command.split(' ')));
+    }
+    let of_prefix = follow(|| etcd.source().user("prefix", "secret")).await;
+    let of_key = follow(|| etcd.source().key("k/a").user("key", "secret")).await;
+    // Tokens of this cluster expire within a second, which a busy machine may exceed.
+    eventually("root writes", || {
+        let put = etcdctl.output(&["--user=root:secret", "put", "k/a", "1"]);
+        put.status.success()
     });
+    for (_handle, mut watcher) in [of_prefix, of_key] {
+        assert_eq!(watcher.recv_timeout(HANG).unwrap().key(), "k/a");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leaves_its_own_stalled_watch() {
+    let etcd = Proxied::start().await;
+    let relay = Relay::to(&etcd.proxy.url(), Answers::SlowWatch).await;
+    let source = || patient_source([relay.url()]).prefix("k/");
+    let (handle, mut watcher) = follow(|| source().silence(Duration::from_secs(1))).await;
+    let first = etcd.put("k/a", "1").await;
+    assert_eq!(next_revision(&mut watcher), first);
+
+    relay.set(Answers::StalledWatch);
+    let watches = relay.watches();
+    let written = etcd.put("k/a", "2").await;
+    eventually("it opens another watch", || relay.watches() > watches);
+    relay.set(Answers::Etcd);
+    assert_eq!(next_revision(&mut watcher), written);
+    assert_eq!(handle.status().resets, 0);
 }
 
 /// Replaces etcd's history by a shorter one, and compares a mirror with the new keys.

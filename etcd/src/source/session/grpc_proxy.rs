@@ -1,4 +1,4 @@
-//! Avoiding the shared watches of `etcd grpc-proxy` where they lose events.
+//! The range that keeps a source out of the shared watches of `etcd grpc-proxy`, which lose events.
 //!
 //! That proxy serves all clients of a range from one watch at etcd, and merges two such watches once it takes them to be
 //! at the same revision. That goes wrong in two ways:
@@ -8,65 +8,20 @@
 //! - A watch that a compaction has cancelled stays in the proxy while any client holds it. The proxy merges every new
 //!   watch into it, and all stay silent (<https://github.com/etcd-io/etcd/issues/21813>).
 //!
-//! The proxy shares a watch only between equal ranges. In both cases, the source therefore watches a
-//! [range of its own](own_range). Otherwise it shares, because the proxy exists to take load off etcd.
+//! The proxy shares a watch only between equal ranges. Any other client can cause such a merge, so the source always
+//! watches a [range of its own](own_range).
 
 use bytes::Bytes;
-use kvwatch::Revision;
-use tonic::Status;
 
 use crate::keys::End;
 use crate::source::connection::Connection;
 use crate::wire::etcdserverpb::RangeRequest;
 
-/// Half of etcd's batch. The other half is for the writes that arrive while the watch opens.
-const MAX_SHARED_BACKLOG: Revision = 500;
 /// The source's own range differs only in keys that contain so many `0xff` bytes in a row.
 const PADDING_BYTES: usize = 1024;
 
-/// Whether the proxy may serve the source's watch together with others.
-#[derive(Clone, Copy)]
-pub(super) enum Sharing {
-    Allowed,
-    /// Unshared until the cursor has reached this revision, which ends the backlog. Each reopening thus follows real
-    /// progress. A response's header cannot replace it: etcd sends the store's revision there, but our server the last event's.
-    From(Revision),
-    /// Unshared until the next watch. The shared watch has stalled, and nothing tells when its last client has left.
-    Never,
-}
-
-impl Sharing {
-    /// Decides for a watch whose new events begin at revision `unread`. `has_stalled` tells whether it replaces a stalled watch.
-    pub(super) async fn choose(
-        connection: &Connection,
-        unread: Revision,
-        has_stalled: bool,
-    ) -> Result<Self, Status> {
-        if !connection.is_grpc_proxy {
-            return Ok(Self::Allowed);
-        }
-        if has_stalled {
-            return Ok(Self::Never);
-        }
-        // The last probe may be from before a long listing.
-        let revision = connection.revision().await?;
-        if revision.saturating_sub(unread) > MAX_SHARED_BACKLOG {
-            return Ok(Self::From(revision));
-        }
-        Ok(Self::Allowed)
-    }
-
-    /// The `key` and `range_end` for the watch.
-    pub(super) async fn range(self, connection: &Connection) -> (Bytes, Bytes) {
-        match self {
-            Self::Allowed => connection.source_range().to_wire(),
-            Self::From(_) | Self::Never => own_range(connection).await,
-        }
-    }
-}
-
 /// A range that has the source's keys, but that no other client watches, if permissions allow.
-async fn own_range(connection: &Connection) -> (Bytes, Bytes) {
+pub(super) async fn own_range(connection: &Connection) -> (Bytes, Bytes) {
     let range = connection.source_range();
     let (start, _) = range.to_wire();
     let end = match range.end() {
@@ -90,7 +45,7 @@ async fn own_range(connection: &Connection) -> (Bytes, Bytes) {
             return (lower_start, end);
         }
     }
-    // For a single key, this form still avoids the usual watch. But two sources that catch up at once may share it.
+    // For a single key, this form still avoids the usual watch. But two sources of that key may share it.
     (start, end)
 }
 
