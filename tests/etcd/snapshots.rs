@@ -1,6 +1,7 @@
 //! Snapshots, hashes and defragmentation.
 
 mod kills;
+mod revisions;
 mod schedule;
 mod serving;
 mod sources;
@@ -66,12 +67,22 @@ async fn stopped_store(keys: usize) -> ServerProcess {
 
 /// Restores a snapshot with our program, and starts the server on it.
 fn restore(snapshot: &Path) -> ServerProcess {
+    restore_with(snapshot, &[])
+}
+
+fn restore_with(snapshot: &Path, flags: &[&str]) -> ServerProcess {
     let mut server = ServerProcess::start(SERVER, &[]);
-    server.terminate();
-    std::fs::remove_dir_all(server.store()).unwrap();
-    run(&["restore", text(snapshot), "--data", text(&server.store())]);
-    server.restart();
+    replace_store(&mut server, snapshot, flags);
     server
+}
+
+/// Stops a server, and starts it at the same address on a restored snapshot.
+fn replace_store(server: &mut ServerProcess, snapshot: &Path, flags: &[&str]) {
+    server.kill();
+    let store = server.store();
+    std::fs::remove_dir_all(&store).unwrap();
+    run(&[&["restore", text(snapshot), "--data", text(&store)], flags].concat());
+    server.restart();
 }
 
 fn put(rng: &mut Rng, lease: i64) -> PutRequest {
@@ -297,7 +308,7 @@ async fn restored_snapshots_equal_their_stores_both_ways() {
     assert!(ours.compacted > 1 && ours.keys.len() > 1);
     assert_equal(&ours, &state(&restored).await);
 
-    let server = restore(&save(etcd.address(), "etcds"));
+    let server = restore_with(&save(etcd.address(), "etcds"), &["--bump-revision=0"]);
     let restored = Client::connect(server.address()).await;
     let etcds = state(&etcd_client).await;
     assert_equal(&state(&restored).await, &etcds);

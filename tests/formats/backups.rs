@@ -245,7 +245,7 @@ async fn check(name: &str) {
         let snapshot = std::mem::replace(&mut store, directory.join("restored"));
         let (snapshot, store) = (snapshot.to_str().unwrap(), store.to_str().unwrap());
         run_server_command(&["check", snapshot]);
-        run_server_command(&["restore", snapshot, "--data", store]);
+        run_server_command(&["restore", snapshot, "--data", store, "--bump-revision=0"]);
     }
     let users = directory.join("users");
     fs::write(&users, format!("{ADMIN}:secret")).unwrap();

@@ -18,11 +18,12 @@ pub(crate) struct RestoreArgs {
     /// Restore the snapshot although its hash is wrong, or etcd's WAL has later writes. Its pages are checked all the same
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true")]
     skip_hash_check: bool,
-    /// Continue so many revisions after the last one of the snapshot, and mark all earlier ones as compacted.
-    /// Clients that have seen newer revisions than the snapshot then list their keys again
+    /// Continue this many revisions after the snapshot's last one. Default: continue at the clock's microseconds
+    /// since 1970. Both compact the history, so that clients list their keys again. 0 keeps the revision and the
+    /// history, which is safe only if nobody has written since the snapshot
     #[arg(long, value_name = "REVISIONS")]
     bump_revision: Option<u64>,
-    /// Accepted for etcd's command lines: --bump-revision does it
+    /// Accepted for etcd's command lines: every bump above 0 does it
     #[arg(long, hide = true, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", requires = "bump_revision")]
     mark_compacted: bool,
     #[command(flatten)]
@@ -69,9 +70,11 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<(), AnyError> {
         let flags = ignored.join(", ");
         eprintln!("warning: {flags} ignored: this server is not a member of a cluster");
     }
+    let keeps_revision = args.bump_revision == Some(0);
     let options = Options {
         skip_hash_check: args.skip_hash_check,
         bump_revision: args.bump_revision,
+        keeps_history: keeps_revision && !args.mark_compacted,
     };
     let Restored {
         revision,
@@ -86,10 +89,10 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<(), AnyError> {
     for warning in warnings {
         eprintln!("warning: {warning}");
     }
-    if args.bump_revision.unwrap_or(0) == 0 {
+    if keeps_revision {
         eprintln!(
             "warning: clients that have seen revisions after {revision} can miss events when they resume their \
-             watches. If there are any, restore into a new directory with --bump-revision 1000000000"
+             watches. If there are any, restore into a new directory without --bump-revision"
         );
     }
     let data = args.data.display();

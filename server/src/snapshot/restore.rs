@@ -5,6 +5,7 @@
 use std::collections::HashMap;
 use std::ops::ControlFlow;
 use std::path::Path;
+use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
 use kvwatch::Revision;
@@ -34,8 +35,10 @@ use crate::store::tables::{
 pub(crate) struct Options {
     /// Whether to go on without a look at the hash.
     pub(crate) skip_hash_check: bool,
-    /// The revisions to leave out after the last one. All earlier ones become compacted.
+    /// The number of revisions to skip after the snapshot's last one. `None` skips to the [clock](clock_revision).
     pub(crate) bump_revision: Option<u64>,
+    /// Whether to keep the snapshot's history. Otherwise, all earlier revisions become compacted.
+    pub(crate) keeps_history: bool,
 }
 
 /// What was restored.
@@ -96,14 +99,17 @@ fn fill(
     let keys = catch(|| attach(&transaction))?;
     let mut compacted = contents.compacted;
     revision = revision.max(compacted);
-    if let Some(bump) = options.bump_revision {
-        revision = revision
+    revision = match options.bump_revision {
+        Some(bump) => revision
             .checked_add(bump)
             .filter(|revision| *revision < 1 << 62)
-            .ok_or("--bump-revision is too large")?;
+            .ok_or("--bump-revision is too large")?,
+        None => clock_revision().max(revision + 1),
+    };
+    if !options.keeps_history {
         compacted = revision;
     }
-    let is_clean = contents.is_clean && options.bump_revision.is_none();
+    let is_clean = contents.is_clean && options.keeps_history;
     let mut state = transaction.open_table(STATE).map_err(failed)?;
     for (name, value) in [
         (REVISION, revision),
@@ -116,6 +122,16 @@ fn fill(
     progress.begin("writing the store", None);
     transaction.commit().map_err(failed)?;
     Ok((revision, keys))
+}
+
+/// Returns the microseconds since 1970, as a revision that no client has seen.
+///
+/// A store commits less than one revision per microsecond, so the clock is also ahead of every store from an earlier
+/// restore. A fixed bump would reuse revisions when one backup is restored twice. The number stays below 2^53, which
+/// JavaScript reads exactly.
+fn clock_revision() -> Revision {
+    let elapsed = UNIX_EPOCH.elapsed().unwrap_or_default();
+    elapsed.as_micros() as Revision
 }
 
 /// Writes all versions, and the log. Returns the last revision.

@@ -121,7 +121,13 @@ async fn killed_restores_are_refused_and_can_be_repeated() {
     let server = stopped_store(20).await;
     let [snapshot, store] = ["snapshot", "restored"].map(|it| server.store().with_file_name(it));
     run(&["backup", "--data", text(&server.store()), text(&snapshot)]);
-    let restore = ["restore", text(&snapshot), "--data", text(&store)];
+    let restore = [
+        "restore",
+        text(&snapshot),
+        "--data",
+        text(&store),
+        "--bump-revision=0",
+    ];
     let paths = [paths_of(&store), vec![snapshot.clone()]].concat();
     let kills = at_each_step(async |step| {
         drop(fs::remove_dir_all(&store));

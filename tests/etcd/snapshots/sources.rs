@@ -266,27 +266,19 @@ async fn snapshots_without_a_root_say_so() {
 }
 
 #[tokio::test]
-async fn restore_without_a_bump_warns_about_watches() {
+async fn only_a_kept_revision_warns_about_watches() {
     let server = stopped_store(2).await;
     let [file, plain, bumped] =
         ["file", "plain", "bumped"].map(|name| server.store().with_file_name(name));
     fs::write(&file, snapshot_of(&server)).unwrap();
     let data = text(&plain);
-    let output = run_server(&["restore", text(&file), "--data", data]);
+    let output = run_server(&["restore", text(&file), "--data", data, "--bump-revision=0"]);
     assert!(output.status.success());
     let printed =
         format!("{data} has 2 keys at revision 3. Start it: kvwatch-server --data {data}\n");
     assert_eq!(String::from_utf8(output.stdout).unwrap(), printed);
     let warning = String::from_utf8(output.stderr).unwrap();
     assert!(warning.contains("after 3 can miss events"), "{warning}");
-    assert_eq!(
-        warnings(&[
-            "restore",
-            text(&file),
-            "--data",
-            text(&bumped),
-            "--bump-revision=9"
-        ]),
-        ""
-    );
+    let by_default = ["restore", text(&file), "--data", text(&bumped)];
+    assert_eq!(warnings(&by_default), "");
 }
