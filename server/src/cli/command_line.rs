@@ -50,7 +50,7 @@ impl CommandLine {
             let error = command.error(ErrorKind::ValueValidation, reason);
             error.exit()
         });
-        match Self::read(&completed.words) {
+        match Self::read_completed(&completed) {
             Ok(line) => (line, completed.notes),
             Err(error) => {
                 let places = completed.places_in(&error.to_string());
@@ -60,6 +60,12 @@ impl CommandLine {
                 process::exit(error.exit_code())
             }
         }
+    }
+
+    fn read_completed(completed: &sources::Completed) -> Result<Self, clap::Error> {
+        let mut line = Self::read(&completed.words)?;
+        line.serve.ignores_certificate_names = completed.ignores_certificate_names;
+        Ok(line)
     }
 
     fn read(

@@ -82,7 +82,8 @@ pub struct ServerOptions {
         requires = "cert"
     )]
     pub key: Option<PathBuf>,
-    /// Accept only clients with a certificate of this CA (PEM).
+    /// Accept only clients with a certificate of this CA (PEM). A certificate logs its client in as the user of its
+    /// common name. With --trusted-ca-file, that also needs --client-cert-auth, as in etcd.
     #[arg(
         long,
         visible_alias = "trusted-ca-file",
@@ -154,6 +155,9 @@ pub struct ServerOptions {
     pub ui: UiOptions,
     #[arg(skip)]
     pub(crate) unset: UnsetLimits,
+    /// Whether a certificate only admits its client, without a login.
+    #[arg(skip)]
+    pub(crate) ignores_certificate_names: bool,
 }
 
 /// The limits for which the program's command line has no flag. They yield to honest load, unlike one that was chosen.

@@ -98,7 +98,7 @@ impl Tls {
             log_pause: LogPause::default(),
         });
         // A proxy has no users: etcd would take the name for a token.
-        let names_clients = options.data.is_some();
+        let names_clients = options.data.is_some() && !options.ignores_certificate_names;
         Ok(Some(Self {
             loaded,
             names_clients,

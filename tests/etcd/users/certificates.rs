@@ -57,6 +57,55 @@ fn certificates_log_in_as_at_etcd() {
     });
 }
 
+/// Returns etcd's flags for TLS with a CA for clients.
+fn etcds_flags(certificates: &Certificates) -> [&str; 6] {
+    let [cert, key, ca] =
+        ["server.pem", "server.key", "ca.pem"].map(|name| certificates.path(name));
+    [
+        "--cert-file",
+        cert,
+        "--key-file",
+        key,
+        "--trusted-ca-file",
+        ca,
+    ]
+}
+
+/// Makes the name in the certificate a user with every permission.
+const CLIENT_IS_ROOT: &str = "\
+user add root:secret
+user add client:secret
+user grant-role root root
+user grant-role client root
+put a 1
+auth enable
+get a
+put a 2
+user list
+client:secret> get a
+";
+
+#[test]
+fn etcds_flags_need_client_cert_auth_for_logins() {
+    in_time(|| {
+        let certificates = Certificates::new();
+        for (switch, logs_in) in [
+            (&[][..], false),
+            (&["--client-cert-auth=false"], false),
+            (&["--client-cert-auth"], true),
+        ] {
+            let flags = [&etcds_flags(&certificates)[..], switch].concat();
+            let ours = ServerProcess::start(PROGRAM, &flags);
+            let etcd = EtcdProcess::start_with("https", &flags);
+            let clients = [ours.address(), etcd.address()]
+                .map(|address| etcdctl(address, &certificates, "client"));
+            compare(&clients, CLIENT_IS_ROOT);
+            let read = clients[0].output(&["get", "a"]);
+            assert_eq!(read.status.success(), logs_in, "{switch:?}");
+        }
+    });
+}
+
 /// A server that demands both keeps doing so.
 #[test]
 fn users_of_a_file_need_their_passwords() {

@@ -18,7 +18,7 @@ fn complete(
         .iter()
         .map(|(name, value)| (name.into(), value.into()));
     let completed = sources::complete(words.map(OsString::from).collect(), variables, &command)?;
-    match CommandLine::read(&completed.words) {
+    match CommandLine::read_completed(&completed) {
         Ok(line) => Ok((line, completed.notes)),
         Err(error) => {
             let error = error.to_string();
@@ -93,6 +93,30 @@ fn command_line_counts_before_our_variables_and_etcds() {
     assert_eq!(notes, ["ETCD_UNKNOWN are no options of the server"]);
     let (line, _) = complete(&["-data-dir", "line", "--skip-verify=false"], &variables).unwrap();
     assert_eq!((data(&line), line.serve.skip_verify), ("line", false));
+}
+
+#[test]
+fn first_source_decides_on_logins_by_certificate() {
+    let logs_in = |words: &[&str], variables: &[(&str, &str)]| {
+        let words = [&["--data=d", "--cert=c", "--key=k"], words].concat();
+        !complete(&words, variables)
+            .unwrap()
+            .0
+            .serve
+            .ignores_certificate_names
+    };
+    let ca = ("ETCD_TRUSTED_CA_FILE", "ca");
+    let on = ("ETCD_CLIENT_CERT_AUTH", "true");
+    let off = ("ETCD_CLIENT_CERT_AUTH", "false");
+    assert!(!logs_in(&[], &[ca]));
+    assert!(logs_in(&[], &[ca, on]));
+    assert!(!logs_in(&["--client-cert-auth=false"], &[ca, on]));
+    assert!(logs_in(&["--client-cert-auth"], &[ca, off]));
+    assert!(logs_in(&["--client-ca=own"], &[ca, off]));
+    assert!(!logs_in(
+        &["--trusted-ca-file=ca"],
+        &[("KVWATCH_CLIENT_CA", "own")]
+    ));
 }
 
 #[test]

@@ -15,6 +15,8 @@ pub(crate) struct Completed {
     pub(crate) words: Vec<OsString>,
     /// What to tell in the log, once there is one.
     pub(crate) notes: Vec<String>,
+    /// Whether the CA is etcd's `trusted-ca-file` without `client-cert-auth`. A certificate then logs nobody in.
+    pub(crate) ignores_certificate_names: bool,
     /// The flags that are not from the command line, with their places.
     places: Vec<(String, String)>,
 }
@@ -53,6 +55,10 @@ pub(super) struct Completion<'n, 'c> {
     /// The flags that an earlier source has set.
     set: BTreeSet<String>,
     needs_client_ca: Option<String>,
+    /// Whether the CA was set by etcd's name, `trusted-ca-file`.
+    has_etcds_ca: bool,
+    /// Whether `client-cert-auth` is on in the first source that sets it.
+    has_client_cert_auth: bool,
     /// Whether any setting is one of etcd's, whose data directory has a default.
     is_for_etcd: bool,
     /// Whether a data directory was named beside a file, which replaces it.
@@ -67,8 +73,13 @@ pub(super) struct Completion<'n, 'c> {
 impl<'n, 'c> Completion<'n, 'c> {
     /// Begins with the words that are no known flags.
     pub(super) fn new(words: Vec<OsString>, names: &'n Names<'c>) -> Self {
+        // clap reads this flag itself if the path is in no encoding.
+        let is_etcds_ca =
+            |word: &OsString| word.as_encoded_bytes().starts_with(b"--trusted-ca-file");
         Self {
             names,
+            has_etcds_ca: words.iter().any(is_etcds_ca),
+            has_client_cert_auth: false,
             completed: Completed::of_line(words),
             set: BTreeSet::new(),
             needs_client_ca: None,
@@ -155,6 +166,9 @@ impl<'n, 'c> Completion<'n, 'c> {
             Meaning::Flag(flag, kind) => (flag, kind),
             Meaning::Etcds(class) => return self.add_etcds(class, setting),
         };
+        if flag == "client-ca" && !self.has(flag) {
+            self.has_etcds_ca |= !is_own;
+        }
         match kind {
             FlagKind::Value => self.completed.notes.extend(values::translate(&mut setting)),
             FlagKind::Boolean => setting.value = Some(on(&setting)?.to_string().into()),
@@ -168,14 +182,21 @@ impl<'n, 'c> Completion<'n, 'c> {
     fn add_etcds(&mut self, class: Class, setting: Setting) -> Result<Option<String>, String> {
         let place = &setting.place;
         match class {
-            Class::ClientCertificates if on(&setting)? => {
-                self.needs_client_ca = Some(setting.place);
+            Class::ClientCertificates => {
+                let is_on = on(&setting)?;
+                if !self.has("client-cert-auth") {
+                    self.has_client_cert_auth = is_on;
+                }
+                if is_on {
+                    self.needs_client_ca = Some(setting.place);
+                }
+                return Ok(Some("client-cert-auth".to_owned()));
             }
             Class::Debug if on(&setting)? => {
                 let value = Some("debug".into());
                 return self.push("log-level", Setting { value, ..setting });
             }
-            Class::ClientCertificates | Class::Debug => {}
+            Class::Debug => {}
             Class::Members => {
                 check_members(&setting)?;
                 self.without_effect.push(setting.place);
@@ -243,6 +264,7 @@ impl<'n, 'c> Completion<'n, 'c> {
             ));
         }
         let mut completed = self.completed;
+        completed.ignores_certificate_names = self.has_etcds_ca && !self.has_client_cert_auth;
         for (places, said) in [
             (self.beside_file, "have no effect beside a file of options"),
             (

@@ -9,7 +9,7 @@ pub(super) enum Class {
     Obeyed,
     /// The same, and the flag restricts access.
     Restricts,
-    /// Whether clients need a certificate.
+    /// Whether clients need a certificate, and log in by its name.
     ClientCertificates,
     /// The members of the cluster.
     Members,
