@@ -82,6 +82,7 @@ mod proofs;
 mod reads;
 mod recent;
 mod session;
+mod silence;
 mod window;
 
 #[cfg(feature = "proxy")]

@@ -16,6 +16,7 @@ mod logins;
 mod quiet;
 mod reads;
 pub(super) mod relay;
+mod slow_link;
 mod stalls;
 mod strangers;
 pub(super) mod versions;

@@ -1,11 +1,11 @@
 //! A connection to one member, and the requests on it.
 //!
-//! Each request has a timeout. If the source has a user, each also carries the *token* that etcd returned at the login.
+//! Each request has a timeout, which [received bytes restart](super::silence). If the source has a user, each also carries the *token* that etcd returned at the login.
 //! For example, if etcd refuses a read because the token has expired, the connection logs in again and repeats the read
 //! once. Clones share the channel and the token.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kvwatch::Revision;
@@ -20,6 +20,7 @@ use super::machine::Probe;
 use super::open_watch::OpenWatch;
 use super::options::EtcdSource;
 use super::page_size::PageSizes;
+use super::silence::{Silence, TimedChannel};
 use crate::keys::KeyRange;
 use crate::wire::etcdserverpb::auth_client::AuthClient;
 use crate::wire::etcdserverpb::cluster_client::ClusterClient;
@@ -34,7 +35,7 @@ use crate::wire::etcdserverpb::{
 /// A connection to one member.
 #[derive(Clone)]
 pub(super) struct Connection {
-    channel: Channel,
+    channel: TimedChannel,
     user: Option<(String, String)>,
     token: Arc<Mutex<Option<MetadataValue<Ascii>>>>,
     range: KeyRange,
@@ -55,7 +56,7 @@ impl Connection {
         range: &KeyRange,
     ) -> Result<Self, Status> {
         let connection = Self {
-            channel,
+            channel: TimedChannel::new(channel),
             user: options.user.clone(),
             token: Arc::default(),
             range: range.clone(),
@@ -72,6 +73,11 @@ impl Connection {
     /// The range of the source.
     pub(super) fn source_range(&self) -> &KeyRange {
         &self.range
+    }
+
+    /// When any response on this connection last had bytes.
+    pub(super) fn last_received(&self) -> Instant {
+        self.channel.silence.since()
     }
 
     fn request<T>(&self, message: T) -> Request<T> {
@@ -98,22 +104,41 @@ impl Connection {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let answer = match self.with_timeout(call(self.request(message.clone()))).await {
+        let answer = match self.attempt(message.clone(), &call).await {
             Err(status) if self.user.is_some() && may_be_old_token(&status) => {
                 self.log_in().await?;
-                self.with_timeout(call(self.request(message))).await
+                self.attempt(message, &call).await
             }
             answer => answer,
         };
         answer.map(Response::into_inner)
     }
 
+    /// Sends a request once. Fails if its response is silent for the call timeout.
+    async fn attempt<M, T, F>(
+        &self,
+        message: M,
+        call: impl FnOnce(Request<M>) -> F,
+    ) -> Result<T, Status>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
+        let silence = Silence::new();
+        let mut request = self.request(message);
+        request.extensions_mut().insert(silence.clone());
+        tokio::select! {
+            biased;
+            response = call(request) => response,
+            () = silence.lasts(self.call_timeout) => Err(late()),
+        }
+    }
+
+    /// Limits the whole time of a call whose response is small.
     async fn with_timeout<T>(
         &self,
         call: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Status> {
-        let late = |_| Status::deadline_exceeded("the member did not answer in time");
-        timeout(self.call_timeout, call).await.map_err(late)?
+        timeout(self.call_timeout, call).await.map_err(|_| late())?
     }
 
     /// Gets a token for the user, if there is one and etcd has authentication on.
@@ -217,13 +242,14 @@ impl Connection {
         answer.await.map(drop)
     }
 
-    /// Opens a watch of a range, from revision `start` inclusive.
+    /// Opens a watch of a range, from revision `start` inclusive. Its bytes restart `silence`.
     pub(super) async fn open(
         &self,
         (key, range_end): (Bytes, Bytes),
         start: Revision,
         prev_kv: bool,
         fragment: bool,
+        silence: Silence,
     ) -> Result<OpenWatch, Status> {
         let create = WatchCreateRequest {
             key,
@@ -238,8 +264,13 @@ impl Connection {
             WatchClient::new(self.channel.clone()).max_decoding_message_size(self.message_bytes);
         let opening = OpenWatch::open(create, |mut requests| {
             self.add_metadata(requests.metadata_mut());
+            requests.extensions_mut().insert(silence);
             async move { client.watch(requests).await }
         });
         self.with_timeout(opening).await
     }
+}
+
+fn late() -> Status {
+    Status::deadline_exceeded("the member did not answer in time")
 }

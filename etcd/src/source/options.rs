@@ -355,11 +355,13 @@ impl EtcdSource {
 
     /// Sets the timeouts for connecting to a member, and for one call. Default: 2 and 5 seconds.
     ///
+    /// A read times out only if its response sends no bytes for that long, so a slow link needs no larger value.
+    ///
     /// ```
     /// # use kvwatch_etcd::source::EtcdSource;
     /// # let source = EtcdSource::to(["http://10.0.0.1:2379"]).prefix("app/");
     /// # use std::time::Duration;
-    /// // A slow link: one call may read a thousand keys with their values.
+    /// // A busy cluster may take long to begin its response.
     /// let source = source.timeouts(Duration::from_secs(5), Duration::from_secs(30));
     /// ```
     pub fn timeouts(mut self, connect: Duration, call: Duration) -> Self {

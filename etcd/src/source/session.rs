@@ -40,13 +40,14 @@ use super::options::EtcdSource;
 use super::previous::Bulk;
 use super::proofs::Proofs;
 use super::reads::Reads;
+use super::silence::Silence;
 use super::window::Window;
 use crate::keys::KeyRange;
 use crate::wire::etcdserverpb::WatchResponse;
 
 /// A watch that stays live for longer than this resets the backoff between connections.
 const HEALTHY_AFTER: Duration = Duration::from_secs(30);
-/// How long a resumed watch may take to repeat the anchor. After that, the source checks the history with reads.
+/// How long a resumed watch may be silent before it repeats the anchor. After that, the source checks the history with reads.
 const ANCHOR_TIMEOUT: Duration = Duration::from_secs(2);
 /// A progress request counts as unanswered after this time. `etcd grpc-proxy` never answers.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -73,8 +74,8 @@ pub(super) struct Session {
     /// Where the current listing of the range continues.
     window: Window,
     watch: Option<OpenWatch>,
-    /// When the watch was opened.
-    opened: tokio::time::Instant,
+    /// The time since the watch last sent bytes.
+    silence: Silence,
     /// Whether a response of a watch has exceeded `message_bytes`. Only then does the source ask etcd to split
     /// responses into fragments, because etcd's cost for that is quadratic in the number of events.
     needs_fragments: bool,
@@ -95,8 +96,6 @@ pub(super) struct Session {
     target: Option<Observation>,
     proofs: Proofs,
     stall_backoff: StallBackoff,
-    /// When the watch last sent a response.
-    last_response: Instant,
     /// When the last stall check started.
     last_check: Instant,
     /// The last moment at which the source is known to have had every change of etcd.
@@ -153,7 +152,7 @@ impl Session {
             values: watch::Sender::new(None),
             window: Window::default(),
             watch: None,
-            opened: tokio::time::Instant::now(),
+            silence: Silence::new(),
             needs_fragments: false,
             bulk: Bulk::default(),
             reads_previous: false,
@@ -164,7 +163,6 @@ impl Session {
             target: None,
             proofs: Proofs::default(),
             stall_backoff: StallBackoff::default(),
-            last_response: Instant::now(),
             last_check: Instant::now(),
             fresh_as_of: None,
             received: (0, 0),
@@ -365,9 +363,10 @@ impl Session {
         } else {
             self.range.to_wire()
         };
-        let opened = connection.open(range, start, prev_kv, self.needs_fragments);
+        self.silence = Silence::new();
+        let silence = self.silence.clone();
+        let opened = connection.open(range, start, prev_kv, self.needs_fragments, silence);
         self.watch = Some(opened.await?);
-        self.opened = tokio::time::Instant::now();
         self.unanswered_since = None;
         self.stall_backoff.note_new_watch();
         self.machine.opened();
@@ -421,7 +420,7 @@ impl Session {
                 Wakeup::Wanted
             }
             revision = difference => Wakeup::Differs(revision),
-            () = sleep_until(self.opened + ANCHOR_TIMEOUT), if self.machine.awaits_anchor() => {
+            () = self.silence.lasts(ANCHOR_TIMEOUT), if self.machine.awaits_anchor() => {
                 Wakeup::AnchorLate
             }
         };
@@ -480,7 +479,6 @@ impl Session {
 
     /// Hands the machine a response that needs no further previous values.
     fn apply_response(&mut self, response: Result<WatchResponse, Status>) -> Result<(), Status> {
-        self.last_response = Instant::now();
         // etcd also sends progress periodically. Long after a request, that does not count as an answer.
         let was_asked = self
             .last_request

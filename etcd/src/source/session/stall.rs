@@ -25,7 +25,7 @@ use std::mem;
 use std::time::Instant;
 
 use kvwatch::Revision;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::Session;
 use crate::source::freshness::{Observation, ProbeStart, StallBackoff};
@@ -50,9 +50,16 @@ impl Session {
         let can_fail_over = probe.is_stall_check || probe.at.elapsed() >= self.options.silence;
         let revision = match response {
             Ok(revision) => revision,
-            // A failure is also ignored if the watch has responded since the probe began. The member works then,
+            // A failure is also ignored if the watch has sent bytes since the probe began. The member works then,
             // and the cluster may only lack a leader for a moment.
-            Err(_) if !can_fail_over || self.last_response >= probe.at => return Ok(()),
+            Err(_) if !can_fail_over || self.silence.since() >= probe.at => return Ok(()),
+            // On a slow link, the probe's response waits behind a large read, such as a mirror's page.
+            Err(error)
+                if error.code() == Code::DeadlineExceeded
+                    && connection.last_received() >= probe.at =>
+            {
+                return Ok(());
+            }
             Err(error) => {
                 // The session polls probes before the watch, so a response may be waiting unread. Without such a
                 // response, the member serves neither reads nor the watch, and the source leaves it.
@@ -84,7 +91,7 @@ impl Session {
     /// Fails if the watch has stalled.
     async fn check_for_stall(&mut self, observed: Observation) -> Result<(), Status> {
         // The watch was silent if it has sent nothing since the previous check began.
-        let was_silent = self.last_response < mem::replace(&mut self.last_check, observed.at);
+        let was_silent = self.silence.since() < mem::replace(&mut self.last_check, observed.at);
         let is_new_target = self.target.is_none();
         let target = *self.target.get_or_insert(observed);
         if self.machine.cursor() < target.revision {
