@@ -6,9 +6,9 @@ import signal
 import time
 
 from cluster import RECENT, Cluster
-from manual.pages import ROOT
+from manual.pages import ROOT, example
 from processes import eventually
-from slots import LIMITED, SlotTest
+from slots import LIMITED, SlotTest, summary
 from test_probe import Probed
 
 # Longer than the time after which a waiting job is stale.
@@ -58,6 +58,15 @@ class StandbyTest(Probed, SlotTest):
             meanwhile()
             time.sleep(0.05)
 
+    def wait_for_copy(self, standby):
+        def is_copied():
+            # The standby keeps its copy only once the slot has moved past the standby's own start.
+            self.execute("SELECT pg_current_xact_id(), pg_log_standby_snapshot()")
+            self.drain()
+            return standby.sql(re.search("`(SELECT synced [^`]+)`", PAGE)[1]) == "t"
+
+        eventually(is_copied, standby.log)
+
     def test_dead_standby_makes_the_job_stale(self):
         self.listen()
         self.expect("200 live")
@@ -74,14 +83,7 @@ class StandbyTest(Probed, SlotTest):
     def test_promoted_standby_needs_the_setting_cleared(self):
         self.standby.sql("ALTER SYSTEM SET synchronized_standby_slots = 'standby'")
         self.standby.sql("SELECT pg_reload_conf()")
-
-        def is_copied():
-            # The standby keeps its copy only once the slot has moved past the standby's own start.
-            self.execute("SELECT pg_current_xact_id(), pg_log_standby_snapshot()")
-            self.drain()
-            return self.standby.sql(re.search("`(SELECT synced [^`]+)`", PAGE)[1]) == "t"
-
-        eventually(is_copied, self.standby.log)
+        self.wait_for_copy(self.standby)
         self.assertNotIn("synchronized_standby_slots", self.kvwatch("status", self.standby.url(), "--slot=mail", status=1))
         self.insert(1)
         eventually(lambda: self.standby.sql("SELECT count(*) FROM events") == "1")
@@ -98,6 +100,35 @@ class StandbyTest(Probed, SlotTest):
         self.expect_row(2)
         self.expect_idle()
         self.assertNotIn("synchronized_standby_slots", self.status())
+
+    def test_switch_back_repeats_and_loses_nothing(self):
+        drop = example("docs/command/reference/postgres-slots.md", "pg_is_in_recovery")
+        self.wait_for_copy(self.standby)
+        for server in [self.cluster, self.standby]:
+            server.sql(drop)
+            self.assertEqual(server.slots(), 1)
+        self.cluster.control("stop")
+        self.standby.control("promote")
+        self.url = self.standby.url()
+        self.execute("SELECT pg_create_physical_replication_slot('standby', true)")
+        self.insert(1)
+        self.assertEqual(summary(self.drain()), ["put events/1"])
+
+        source = f"primary_conninfo = 'host=127.0.0.1 port={self.standby.port} user=postgres dbname=postgres'"
+        with (self.cluster.data / "postgresql.auto.conf").open("a") as file:
+            file.writelines(f"{line}\n" for line in [*printed_settings("standby"), source, "synchronized_standby_slots = ''"])
+        (self.cluster.data / "standby.signal").touch()
+        self.cluster.start()
+        eventually(lambda: "already exists on the standby" in self.cluster.log(), self.cluster.log)
+        self.cluster.sql(drop)
+        # The server would try the copy again only after a pause.
+        self.cluster.control("restart")
+        self.wait_for_copy(self.cluster)
+        self.insert(2)
+        self.standby.control("stop")
+        self.cluster.control("promote")
+        self.url = self.cluster.url()
+        self.assertEqual(summary(self.drain()), ["put events/2"])
 
     def test_idle_job_is_ready(self):
         self.listen()
