@@ -369,6 +369,19 @@ class UpkeepTest(SlotTest):
         self.execute("ALTER TABLE rest SET LOGGED, REPLICA IDENTITY DEFAULT")
         self.assertIn("as those of parts", self.refusal("--columns=rest=id"))
 
+    def test_an_inheriting_table_stops_the_consumer(self):
+        self.execute("CREATE TABLE parts(id integer PRIMARY KEY) PARTITION BY LIST(id)")
+        self.install("events", "parts")
+        self.execute("CREATE TABLE rest PARTITION OF parts DEFAULT; INSERT INTO parts VALUES(1)")
+        self.assertEqual(summary(self.drain()), ["put parts/1"])
+        tail = self.tail(self.url, "--slot=mail")
+        self.execute("CREATE TABLE heir() INHERITS(events)")
+        remedy = tail.says("heir inherits from events.*`(ALTER .*)`")[1]
+        self.assertEqual(tail.wait(), 1)
+        self.kvwatch("status", self.url, "--slot=mail", status=1)
+        self.execute(f"INSERT INTO events VALUES(2); {remedy}")
+        self.assertEqual(summary(self.drain()), ["put events/2"])
+
     def test_status_shows_a_slot_without_its_publication(self):
         self.install()
         self.execute("DROP PUBLICATION slot_mail_kvwatch")

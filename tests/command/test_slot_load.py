@@ -120,8 +120,7 @@ class PageTest(LoadTest):
 
     def test_pages_have_only_the_published_rows(self):
         self.install()
-        self.execute("""ALTER PUBLICATION slot_mail_kvwatch SET TABLE events WHERE (id < 3);
-            CREATE TABLE heir() INHERITS(events); INSERT INTO heir VALUES(0)""")
+        self.execute("ALTER PUBLICATION slot_mail_kvwatch SET TABLE events WHERE (id < 3)")
         self.order_load()
         self.assertEqual(summary(self.drain()), [*LOAD[:3], "ready"])
 

@@ -132,6 +132,8 @@ pub(super) struct Member {
     pub(super) partitions: Vec<u32>,
     /// A partition whose changes are not logged, or lack their key.
     unfit_partition: Option<String>,
+    /// A table that inherits from it. Queries show that table's rows, but the slot lacks their changes.
+    heir: Option<String>,
 }
 
 impl Member {
@@ -250,6 +252,8 @@ impl State {
                     'owner', pubowner::regrole, 'is_own', pg_has_role(pubowner, 'USAGE'),
                     'members', ARRAY(SELECT json_build_object(
                         'membership', r.oid::int8, 'oid', c.oid::int8, 'schema', nspname, 'table', relname,
+                        'heir', (SELECT min(heir.oid::regclass::text) FROM pg_inherits JOIN pg_class heir ON heir.oid = inhrelid
+                            WHERE inhparent = c.oid AND c.relkind = 'r' AND heir.relpersistence <> 't'),
                         'partitions', partitions, 'unfit_partition', (SELECT min(oid::regclass::text) FROM pg_class
                             WHERE oid = ANY(partitions::oid[]) AND relkind <> 'p' AND (relpersistence <> 'p' OR relreplident = 'i'
                                 AND NOT EXISTS(SELECT FROM pg_index WHERE indrelid = pg_class.oid AND indisreplident AND indisprimary))))
@@ -425,6 +429,18 @@ impl State {
                  REPLICA IDENTITY DEFAULT`"
                 ),
             ));
+        }
+        for member in &publication.members {
+            if let Some(heir) = &member.heir {
+                let parent = member.name();
+                return Err(missed(
+                    name,
+                    format!(
+                        "table {heir} inherits from {parent}, and the slot lacks its changes. Run `ALTER TABLE {heir} NO INHERIT \
+                         {parent}`, or use partitions instead"
+                    ),
+                ));
+            }
         }
         if publication.order() == Order::Owed {
             return Err(Error::NoSlot(Obstacle::new(
