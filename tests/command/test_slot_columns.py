@@ -122,11 +122,20 @@ class ColumnsTest(SlotTest):
     def test_granted_column_outlasts_a_backfill(self):
         self.after_insert("""ALTER TABLE events ADD next varchar; UPDATE events SET next = body; ALTER TABLE events DROP body;
             ALTER TABLE events RENAME next TO body; GRANT SELECT(body) ON events TO reader""")
-        self.execute("SELECT pg_copy_logical_replication_slot('mail', 'copy')")
-        self.assertEqual([line["row"].get("body") for line in self.drain(url=self.reader)], ["ada"] * 2)
-        eventually(lambda: not self.slot("active"))
-        self.execute("SELECT pg_drop_replication_slot('mail'); SELECT pg_copy_logical_replication_slot('copy', 'mail')")
-        self.assertEqual(self.rows("body", url=self.reader), [{"id": 1, "body": "ada"}] * 2)
+        self.assertRegex(self.refusal(url=self.reader), r'(?s)"body":"ada".*`body:=OLD_NAME`.*"next"')
+        self.assertEqual(self.rows("body:=next", url=self.reader), [{"id": 1, "body": "ada"}])
+
+    def test_dropped_secret_hides_behind_no_granted_name(self):
+        self.after_insert("ALTER TABLE events DROP secret; ALTER TABLE events RENAME body TO secret")
+        for flags, url in [([], self.reader), (["--columns=events=secret"], self.reader), (["--columns=events=secret"], self.url)]:
+            said = self.refusal(*flags, url=url)
+            self.assertIn("`secret:=OLD_NAME`", said)
+            self.assertNotIn('"hidden"', said)
+        self.assertEqual(self.rows("secret:=body", url=self.reader), [{"id": 1, "secret": "ada"}])
+
+    def test_unrelated_drop_and_add_stop_nothing(self):
+        self.after_insert("ALTER TABLE events DROP secret, ADD email text; GRANT SELECT(email) ON events TO reader")
+        self.assertEqual(self.drain(url=self.reader)[0]["row"], {"id": 1, "body": "ada"})
 
     def test_column_list_outlasts_a_reused_name(self):
         self.execute("ALTER PUBLICATION slot_mail_kvwatch SET TABLE events(id, body)")
@@ -172,10 +181,11 @@ class ColumnsTest(SlotTest):
         self.assertIn("several names", self.refusal("--columns=events=email:=body"))
         self.assertEqual(self.rows("email:=body,email:=secret,email:=email"), [{"id": 1, "email": "ada"}])
 
-    def test_undone_migration_keeps_the_written_value(self):
+    def test_undone_migration_needs_the_users_word(self):
         self.execute("ALTER TABLE events RENAME body TO old; ALTER TABLE events ADD body text DEFAULT 'new'")
         self.after_insert("ALTER TABLE events DROP body; ALTER TABLE events RENAME old TO body")
-        self.assertEqual(self.rows("body"), [{"id": 1, "body": "new"}])
+        self.assertIn("`body:=body`", self.refusal("--columns=events=body"))
+        self.assertEqual(self.rows("body:=body"), [{"id": 1, "body": "new"}])
 
     def test_altered_secret_costs_no_granted_value(self):
         self.after_insert("ALTER TABLE events ALTER secret SET NOT NULL, DROP body, ADD body text; GRANT SELECT(body) ON events TO reader")

@@ -126,7 +126,7 @@ impl ChosenColumn {
             return by_former_name(access, names, position, has_rival, pair.is_some());
         }
         // Rule 4. Leaving out a namesake that is the chosen column would lose a value, so only certainty counts against it.
-        if let Some(position) = namesake {
+        if let Some(position) = namesake.filter(|at| !identities[*at].is_replaced()) {
             // The original was renamed or dropped while the consumer ran, so the consumer follows the name.
             let original_lost_name = original.is_none_or(|column| column.name != self.name);
             if original_lost_name || !is_foreign(&identities[position], names, chosen) {

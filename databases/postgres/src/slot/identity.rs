@@ -5,7 +5,7 @@
 //! If the names are as many as the candidates, their order pairs them.
 //!
 //! Any other column counts by its name, and so does a dropped one. The catalog cannot tell a reused name from a harmless migration,
-//! such as a drop and an add that change a type.
+//! such as a drop and an add that change a type. The exception is a name whose column of today certainly is elsewhere in the change.
 
 use std::collections::BTreeMap;
 
@@ -19,6 +19,8 @@ pub(super) enum Identity<'a> {
     Certain(&'a CurrentColumn),
     /// Only its name tells.
     ByName,
+    /// It was dropped, and another column of the change has its name today.
+    Replaced,
 }
 
 impl Identity<'_> {
@@ -26,12 +28,17 @@ impl Identity<'_> {
         matches!(self, Self::Certain(own) if own.number == column.number)
     }
 
+    /// Whether its name has passed to another column, as after `DROP ssn` and `RENAME masked TO ssn`. Its value may be a secret.
+    pub(super) fn is_replaced(&self) -> bool {
+        matches!(self, Self::Replaced)
+    }
+
     /// Whether the role may read the column. `None` if it may have been hidden.
     pub(super) fn is_readable(&self, name: &str, access: &Access) -> Option<bool> {
         match (self, access.column(name)) {
             (Self::Certain(column), _) => Some(column.is_shown()),
             (Self::ByName, Some(named)) => Some(named.is_shown()),
-            (Self::ByName, None) => access.hides_nothing().then_some(true),
+            (Self::ByName, None) | (Self::Replaced, _) => access.hides_nothing().then_some(true),
         }
     }
 }
@@ -55,6 +62,14 @@ pub(super) fn identify<'a>(access: &'a Access, names: &[&str]) -> Vec<Identity<'
         }
         identities.extend(anchor.map(Identity::Certain));
         candidates = later;
+    }
+    for (position, name) in names.iter().enumerate() {
+        let is_elsewhere = |named| identities.iter().any(|other| other.is_certainly(named));
+        if matches!(identities[position], Identity::ByName)
+            && access.column(name).is_some_and(is_elsewhere)
+        {
+            identities[position] = Identity::Replaced;
+        }
     }
     identities
 }

@@ -3,7 +3,7 @@
 use kvwatch_rows::encoding::{CellRef, print_column, table_prefix, write_cell};
 use serde::Deserialize;
 
-use super::access::Access;
+use super::access::{Access, CurrentColumn};
 use super::chosen::Place;
 use super::identity::{Identity, identify};
 use super::rights::Grant;
@@ -82,6 +82,15 @@ impl Relation {
                  those back, run `ALTER TABLE {0} REPLICA IDENTITY DEFAULT`",
                 self.name
             ));
+        }
+        if grant.named.is_empty() && !access.hides_nothing() {
+            // The rights to a dropped column are gone. Passing its value may leak, and leaving it out may lose a value.
+            for (name, identity) in names.iter().zip(&identities) {
+                let is_granted = access.column(name).is_some_and(CurrentColumn::is_shown);
+                if is_granted && identity.is_replaced() {
+                    return Err(self.explain_doubt(access, name, &names));
+                }
+            }
         }
         let mut shown = self.place_chosen(grant, &names, &identities)?;
         let mut positions = Vec::from_iter(shown.iter().map(|(position, _)| *position));
@@ -225,7 +234,8 @@ impl Relation {
         if names.contains(&chosen) {
             return self.unfit(format!(
                 "in its next change, another column may have the name of the chosen column {chosen:?}. In the list of --columns, write \
-                 `{chosen}:={chosen}` to pass that value, as after a change of type. If it must stay hidden, leave the column out \
+                 `{chosen}:=OLD_NAME` to pass today's column, which is among {names:?}, or `{chosen}:={chosen}` to pass the other \
+                 value, as after a change of type. If it must stay hidden, leave the column out \
                  until the consumer has caught up. Keep the items that earlier changes have needed{right}"
             ));
         }
