@@ -72,7 +72,7 @@ class LineTest(SlotTest):
         self.execute("CREATE TABLE items(name text, kind text, id integer PRIMARY KEY); ALTER TABLE items REPLICA IDENTITY FULL")
         self.install("items")
         self.execute("INSERT INTO items VALUES('a', 'same', 1); DROP TABLE items; CREATE TABLE items(title text, number integer PRIMARY KEY)")
-        self.install("items")
+        self.install("items", status=1)
         self.assertEqual(summary(self.drain()), ["put items/a,same,1"])
         self.assertIn("all columns as their key", self.messages)
 
@@ -160,7 +160,7 @@ class RightsTest(SlotTest):
     def test_chosen_columns_cover_a_former_table(self):
         self.execute("ALTER TABLE events RENAME TO old; CREATE TABLE events(LIKE old INCLUDING ALL) PARTITION BY LIST(id)")
         self.execute("ALTER TABLE events ATTACH PARTITION old DEFAULT; INSERT INTO events VALUES(1, 'secret')")
-        self.install()
+        self.install(status=1)
         self.assertEqual(self.drain("--columns=events=id")[0]["row"], {"id": 1})
 
     def test_a_followers_column_list_applies(self):
@@ -170,7 +170,7 @@ class RightsTest(SlotTest):
 
     def test_a_dropped_table_loses_no_value(self):
         self.execute("GRANT SELECT ON events TO reader; INSERT INTO events VALUES(1, 'a'); DROP TABLE events")
-        self.kvwatch("install", self.url, "--slot=mail")
+        self.kvwatch("install", self.url, "--slot=mail", status=1)
         self.assertIn("as its owner", self.refusal(url=self.reader))
         self.assertEqual(self.drain()[0]["row"], {"id": 1, "body": "a"})
 
@@ -319,7 +319,8 @@ class UpkeepTest(SlotTest):
         self.execute("INSERT INTO events VALUES(2)")
         self.execute("ALTER PUBLICATION slot_mail_kvwatch ADD TABLE events")
         self.assertRegex(self.refusal(), "missed changes.*table events")
-        self.assertIn("may have missed changes", self.install())
+        self.assertRegex(self.install(status=1), "missed changes.*table events.*repaired")
+        self.install()
         self.assertEqual(summary(self.drain()), ["put events/1"])
 
     def test_a_replaced_table_ends_a_running_consumer(self):
@@ -333,8 +334,27 @@ class UpkeepTest(SlotTest):
         self.install()
         self.execute("ALTER TABLE events RENAME TO old; CREATE TABLE events(LIKE old INCLUDING ALL)")
         self.assertRegex(self.refusal(), "missed changes.*events was replaced")
-        self.assertIn("may have missed changes", self.install())
+        self.assertIn("events was replaced", self.install(status=1))
         self.assertEqual(self.drain(), [])
+
+    def test_install_reports_a_vanished_slot_once(self):
+        self.install()
+        self.install()
+        self.execute("SELECT pg_drop_replication_slot('mail')")
+        self.assertRegex(self.install(status=1), "missed changes.*was gone")
+        self.install()
+        self.execute("INSERT INTO events VALUES(1)")
+        self.assertEqual(summary(self.drain()), ["put events/1"])
+
+    def test_install_names_each_table_that_is_gone(self):
+        self.execute("CREATE TABLE a(id integer PRIMARY KEY); CREATE TABLE b(id integer PRIMARY KEY)")
+        for nth, flags in enumerate([[], ["--state"]]):
+            self.kvwatch("install", self.url, "--slot=mail", "--table=events", "--table=a", "--table=b", *flags)
+            self.execute(f"DROP TABLE events, a; ALTER TABLE b RENAME TO old{nth}")
+            self.execute("".join(f"CREATE TABLE {name}(id integer PRIMARY KEY);" for name in ["events", "a", "b"]))
+            self.assertEqual(re.findall(r"--table public\.(\w+)", self.install(status=1)), ["a", "b"])
+            self.assertIn(f"Its tables: events, old{nth}\n", self.kvwatch("status", self.url, "--slot=mail"))
+            self.kvwatch("remove", self.url, "--slot=mail")
 
     def test_a_second_install_waits_for_the_first(self):
         line = [KVWATCH, "install", self.url, "--slot=mail", "--table=events"]
@@ -350,7 +370,7 @@ class UpkeepTest(SlotTest):
         self.install()
         self.execute("DROP PUBLICATION slot_mail_kvwatch; CREATE PUBLICATION slot_mail_kvwatch FOR TABLE events")
         self.assertRegex(self.refusal(), "missed changes.*install URL --slot mail")
-        self.assertIn("has lost any changes", self.install())
+        self.assertIn("has lost any changes", self.install(status=1))
 
     def test_a_new_table_waits_for_open_writers(self):
         self.execute("CREATE TABLE notes(id integer PRIMARY KEY)")

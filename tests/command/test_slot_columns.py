@@ -54,17 +54,17 @@ class ColumnsTest(SlotTest):
     def test_unpublished_column_does_not_count(self):
         self.execute("ALTER PUBLICATION slot_mail_kvwatch SET TABLE events(id, body)")
         self.after_insert("ALTER TABLE events ADD email text; ALTER PUBLICATION slot_mail_kvwatch SET TABLE events(id, body, email)")
-        self.install()
+        self.install(status=1)
         self.assertEqual(self.rows("email"), [{"id": 1}])
 
     def test_column_may_leave_the_publication(self):
         self.after_insert("ALTER TABLE events ADD email text; ALTER PUBLICATION slot_mail_kvwatch SET TABLE events(id, body, email)")
-        self.install()
+        self.install(status=1)
         self.assertEqual(self.rows("body,email"), [{"id": 1, "body": "ada"}])
 
     def test_unpublished_namesake_hides_no_rename(self):
         self.execute("ALTER PUBLICATION slot_mail_kvwatch SET TABLE events(id, secret)")
-        self.install()
+        self.install(status=1)
         self.after_insert("ALTER TABLE events RENAME secret TO email; ALTER TABLE events RENAME body TO secret")
         self.install()
         self.assertIn("lacks the chosen column", self.refusal("--columns=events=email"))
@@ -77,7 +77,7 @@ class ColumnsTest(SlotTest):
 
     def test_unpublished_choice_gets_a_warning(self):
         self.execute("ALTER PUBLICATION slot_mail_kvwatch SET TABLE events(id, body)")
-        self.install()
+        self.install(status=1)
         self.execute("INSERT INTO events VALUES(1, 'ada', 'hidden')")
         self.assertIn("column list", self.refusal("--columns=events=secret"))
         self.assertEqual(self.drain("--columns=events=secret:=")[0]["row"], {"id": 1})
@@ -85,7 +85,7 @@ class ColumnsTest(SlotTest):
 
     def test_column_list_alone_is_refused(self):
         self.execute("ALTER PUBLICATION slot_mail_kvwatch SET TABLE events(id, body), other")
-        self.install()
+        self.install(status=1)
         self.execute("INSERT INTO events VALUES(1, 'ada', 'hidden')")
         self.assertRegex(self.refusal(), "only a column list hides.*--columns events=id,body`.*grant")
         self.kvwatch("status", self.url)
@@ -97,13 +97,13 @@ class ColumnsTest(SlotTest):
 
     def test_column_list_keeps_a_rename_certain(self):
         self.execute("ALTER PUBLICATION slot_mail_kvwatch SET TABLE events(id, body)")
-        self.install()
+        self.install(status=1)
         self.after_insert("ALTER TABLE events RENAME body TO email")
         self.assertEqual(self.rows("email", url=self.reader), [{"id": 1, "email": "ada"}])
 
     def test_replaced_table_proves_nothing(self):
         self.after_insert("DROP TABLE events; CREATE TABLE events(id integer PRIMARY KEY, body text, secret text, email text)")
-        self.install()
+        self.install(status=1)
         self.assertIn("lacks the chosen column", self.refusal("--columns=events=email"))
         self.assertEqual(self.rows("email:=body"), [{"id": 1, "email": "ada"}])
 
@@ -139,10 +139,10 @@ class ColumnsTest(SlotTest):
 
     def test_column_list_outlasts_a_reused_name(self):
         self.execute("ALTER PUBLICATION slot_mail_kvwatch SET TABLE events(id, body)")
-        self.install()
+        self.install(status=1)
         self.after_insert("""ALTER TABLE events RENAME secret TO old; ALTER TABLE events ADD secret text; GRANT SELECT(secret) ON events TO reader;
             ALTER PUBLICATION slot_mail_kvwatch SET TABLE events(id, body, secret)""")
-        self.install()
+        self.install(status=1)
         self.assertEqual(self.drain(url=self.reader)[0]["row"], {"id": 1, "body": "ada"})
 
     def test_chosen_name_shows_no_former_secret(self):

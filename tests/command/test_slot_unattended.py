@@ -120,7 +120,7 @@ class MigrationTest(SlotTest):
         for key, comment in enumerate(["ask Ada", json.dumps({**self.record(), "publication": 1})]):
             self.execute(f"INSERT INTO events VALUES({key}); COMMENT ON PUBLICATION slot_mail_kvwatch IS '{comment}'")
             self.assertIn("missed changes", self.refusal())
-            self.assertRegex(self.install(), "has lost any changes.*--state must be given again")
+            self.assertRegex(self.install(status=1), "has lost any changes.*--state must be given again")
             self.assertEqual(summary(self.drain()), [f"put events/{key}"])
 
     def test_later_record_is_refused(self):
@@ -178,6 +178,14 @@ class RolesTest(SlotTest):
         self.install_as("reader")
         self.execute("DELETE FROM events")
         self.assertEqual(summary(self.drain(url=self.reader)), ["delete events/1"])
+
+    def test_second_role_reports_a_vanished_slot(self):
+        for role, status in [("app", 1), ("reader", 0), ("app", 0), ("reader", 0)]:
+            self.install_as(role, status=status)
+        self.execute("SELECT pg_drop_replication_slot('mail')")
+        self.install_as("app", status=1)
+        self.assertIn("was gone", self.install_as("reader", status=1))
+        self.install_as("reader")
 
     def test_migration_creates_the_publication(self):
         sql = subprocess.check_output([KVWATCH, "install", self.url, "--slot=mail", "--table=events", "--sql"], text=True)

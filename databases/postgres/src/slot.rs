@@ -17,6 +17,7 @@
 //!   identity   today's column for each column of a change
 //!   access     the columns that the role may read
 //!   install    the publication, the slot, and the order of a load
+//!   gap        the missed changes that an install reports
 //!   upkeep     listing and removing
 //!   state      the slot and its publication in the catalog
 //!   retention  the log that the server keeps
@@ -30,6 +31,7 @@ mod consumer;
 mod cursor;
 mod decoder;
 mod event;
+mod gap;
 mod identity;
 mod install;
 mod layout;
@@ -195,7 +197,8 @@ impl Slot {
     /// `CREATE` on the database and the right to replicate. It waits for every open write transaction. If two roles share
     /// these rights, each does its part, and gets an error that names the next one.
     ///
-    /// After [`Missed`](Error::Missed), this accepts the gap with a `tracing` warning, so that consumers can continue.
+    /// After [`Missed`](Error::Missed), this repairs the slot, so that consumers can continue. It then returns `Missed` once,
+    /// unless it has ordered a load and no table is gone.
     ///
     /// # Errors
     /// [`NoSlot`](Error::NoSlot) if the server or a table does not suit, [`Missed`](Error::Missed) if the slot must be

@@ -99,7 +99,7 @@ fn stored_record_reveals_a_gap_until_install() {
          ALTER PUBLICATION slot_mail_kvwatch ADD TABLE pages",
     );
     assert_eq!(directory.status(&format!("tail {slot} --once")), Some(1));
-    directory.run(&format!("install {slot}"));
+    assert_eq!(directory.status(&format!("install {slot}")), Some(1));
     assert_eq!(unread(&database), ["put pages/1"]);
 }
 

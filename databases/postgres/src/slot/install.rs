@@ -10,10 +10,11 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
+use super::gap;
 use super::load::Request;
 use super::loaded::Difference;
 use super::record::{BEGIN, Order, Record};
-use super::state::{NO_RECORD, Publication, ServerSlot, SlotName, State};
+use super::state::{Publication, ServerSlot, SlotName, State};
 use super::upkeep::{drop_slot, warn_of_gap};
 use crate::catalog::choice::{Choice, Columns};
 use crate::catalog::name::Name;
@@ -99,13 +100,19 @@ pub(super) async fn install(plan: Plan, name: SlotName, wishes: Wishes) -> Resul
     if installer.orders_load {
         installer.order_load().await?;
     }
+    installer.note_slot().await?;
     if is_load_due && !wishes.wants_state {
         tracing::warn!(
             "slot {} has a state, so its consumer gets a reset and all rows",
             installer.name
         );
     }
-    Ok(())
+    gap::report(
+        &installer.name,
+        &installer.earlier,
+        &installer.new_tables,
+        installer.orders_load,
+    )
 }
 
 fn check_table(table: &Table) -> Result<(), Error> {
@@ -260,7 +267,9 @@ impl Installer {
                 .await?;
         }
         created?;
+        let earlier = self.earlier.publication.as_ref();
         if let Err(Obstacle { cause, remedy }) = stream {
+            warn_of_gap(&self.name, earlier.and_then(Publication::gap));
             return Err(Error::NoSlot(Obstacle::new(
                 format!(
                     "only the publication of slot {} is installed, and {cause}",
@@ -269,11 +278,9 @@ impl Installer {
                 format!("run the same command as a role that may replicate, or first {remedy}"),
             )));
         }
-        let was_gone = self
-            .earlier
-            .publication
-            .as_ref()
-            .is_some_and(Publication::was_recorded);
+        // This may also be the second step of a first install, so it is no failure.
+        let was_gone = earlier
+            .is_some_and(|publication| publication.was_recorded() && !publication.had_slot());
         warn_of_gap(
             &self.name,
             was_gone.then(|| "it starts only now, later than its publication".to_owned()),
@@ -324,14 +331,6 @@ impl Installer {
         if self.earlier.slot.is_none() {
             return self.record(self.orders_load.then_some(Order::Owed)).await;
         }
-        warn_of_gap(&self.name, gap);
-        if lacks_record {
-            tracing::warn!(
-                "slot {} is accepted, although {NO_RECORD}. It has lost any changes from while it had no publication. If it had a \
-                 state, --state must be given again",
-                self.name
-            );
-        }
         // The order of a load brings its own record. Until then, a gap stays, and keeps the load due.
         if self.orders_load {
             Ok(())
@@ -361,6 +360,16 @@ impl Installer {
         let written = Record::write(&mut self.db, &self.name.publication(), order).await;
         // This rolls a failed transaction back.
         written.and(self.db.execute("COMMIT").await)
+    }
+
+    /// Lets a later `install` tell a lost slot from a new one. Only the owner can record that.
+    async fn note_slot(&mut self) -> Result<(), Error> {
+        if let Some(earlier) = &self.earlier.publication
+            && (!earlier.is_own || earlier.record().is_some_and(|record| record.had_slot))
+        {
+            return Ok(());
+        }
+        Record::note_slot(&mut self.db, &self.name.publication()).await
     }
 
     async fn order_load(&mut self) -> Result<(), Error> {

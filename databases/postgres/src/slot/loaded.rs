@@ -43,7 +43,7 @@ impl Difference {
 }
 
 /// Includes the schema, because the owner's search path may lead to another table.
-fn for_shell(table: &Name) -> String {
+pub(super) fn for_shell(table: &Name) -> String {
     let name = if table.schema == PUBLIC {
         format!("{PUBLIC}.{table}")
     } else {

@@ -12,9 +12,11 @@ use postgres_protocol::escape::escape_literal;
 use serde::{Deserialize, Serialize};
 
 use super::loaded::{Current, Difference, Keys, Structures};
+use crate::catalog::PREAMBLE;
 use crate::catalog::key::{Preference, key_index};
 use crate::connection::wire::Connection;
 use crate::error::Error;
+use crate::upkeep::LOCK_TIMEOUT;
 
 const WITHOUT_STATE: u64 = 1;
 const WITH_STATE: u64 = 2;
@@ -44,6 +46,9 @@ pub(super) struct Record {
     /// The oids of the tables that had no key.
     #[serde(default)]
     pub(super) keyless: Vec<u32>,
+    /// Whether the owner has seen the slot exist. Without it, a missing slot may be the second step of a first install.
+    #[serde(default)]
+    pub(super) had_slot: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     load: Option<u64>,
     /// The position of each table's newest order since that load, by its oid. A finished load stays listed.
@@ -172,6 +177,18 @@ impl Record {
             member.note_load(&mut record.loaded, &mut record.structures);
         }
         record.store(db, publication).await
+    }
+
+    /// Records that the slot exists. It renews nothing else, so it accepts no gap.
+    pub(super) async fn note_slot(db: &mut Connection, publication: &str) -> Result<(), Error> {
+        db.execute(&format!("{BEGIN} {PREAMBLE} {LOCK_TIMEOUT}"))
+            .await?;
+        lock(db, publication).await?;
+        if let (_, Some(mut record)) = Self::read(db, publication).await? {
+            record.had_slot = true;
+            record.store(db, publication).await?;
+        }
+        db.execute("COMMIT").await
     }
 
     async fn store(&self, db: &mut Connection, publication: &str) -> Result<(), Error> {

@@ -112,9 +112,9 @@ pub(super) struct Publication {
     /// Whether this role may alter it.
     pub(super) is_own: bool,
     pub(super) members: Vec<Member>,
-    /// A table that has the recorded name of a member, and is none itself.
+    /// The tables that have the recorded name of a member, and are none themselves.
     #[serde(skip)]
-    usurper: Option<Name>,
+    usurpers: Vec<Name>,
     /// The tables that differ from their loads, by their oids.
     #[serde(skip)]
     pub(super) differences: BTreeMap<u32, Difference>,
@@ -173,10 +173,38 @@ impl Publication {
         self.comment.is_some()
     }
 
+    /// Whether its slot has ever existed. The comment also counts after a restore, which gives the publication another oid.
+    pub(super) fn had_slot(&self) -> bool {
+        let record = self.comment.as_deref().and_then(Record::parse);
+        record.is_some_and(|record| record.had_slot)
+    }
+
+    /// The recorded names whose tables have left, or that belong to other tables now.
+    pub(super) fn lost_tables(&self) -> Vec<Name> {
+        let parse = |text| Name::parse(text, PUBLIC).ok();
+        let mut lost = Vec::from_iter(self.left().filter_map(parse));
+        lost.retain(|name| !self.usurpers.contains(name));
+        lost.extend_from_slice(&self.usurpers);
+        lost
+    }
+
+    /// The recorded names of the tables that have left, even if they have returned.
+    fn left(&self) -> impl Iterator<Item = &str> {
+        let recorded = self.record.iter().flat_map(|record| &record.tables);
+        recorded
+            .filter(|(membership, _)| {
+                self.members
+                    .iter()
+                    .all(|member| member.membership != **membership)
+            })
+            .map(|(_, name)| &**name)
+    }
+
     /// A migration may rename a table away, and give its name to a new one.
-    async fn find_usurper(&self, db: &mut Connection) -> Result<Option<Name>, Error> {
+    async fn find_usurpers(&self, db: &mut Connection) -> Result<Vec<Name>, Error> {
+        let mut usurpers = Vec::new();
         let Some(record) = &self.record else {
-            return Ok(None);
+            return Ok(usurpers);
         };
         for name in record
             .tables
@@ -194,31 +222,22 @@ impl Publication {
                 escape_literal(&name.table)
             );
             if !db.query::<1>(&sql).await?.is_empty() {
-                return Ok(Some(name));
+                usurpers.push(name);
             }
         }
-        Ok(None)
+        Ok(usurpers)
     }
 
     /// Describes a change since the record that may have hidden rows from the slot.
     pub(super) fn gap(&self) -> Option<String> {
         let record = self.record()?;
-        let has_left = |membership: &u32| {
-            self.members
-                .iter()
-                .all(|member| member.membership != *membership)
-        };
-        let left = record
-            .tables
-            .iter()
-            .filter(|(membership, _)| has_left(membership));
-        let left = Vec::from_iter(left.map(|(_, name)| &**name)).join(", ");
+        let left = Vec::from_iter(self.left()).join(", ");
         if !left.is_empty() {
             return Some(format!(
                 "table {left} was dropped, was replaced or has left the publication"
             ));
         }
-        if let Some(table) = &self.usurper {
+        if let Some(table) = self.usurpers.first() {
             return Some(format!(
                 "table {table} was replaced by one that the slot does not have"
             ));
@@ -269,7 +288,7 @@ impl State {
         if let Some(publication) = &mut state.publication {
             let record = publication.comment.as_deref().and_then(Record::parse);
             publication.record = record.filter(|record| record.publication == publication.oid);
-            publication.usurper = publication.find_usurper(db).await?;
+            publication.usurpers = publication.find_usurpers(db).await?;
             if let Some(record) = publication.record() {
                 publication.differences = record.find_differences(db).await?;
             }
@@ -485,7 +504,7 @@ pub(super) fn useless(name: &SlotName, cause: &str) -> Error {
     )
 }
 
-fn missed(name: &SlotName, reason: String) -> Error {
+pub(super) fn missed(name: &SlotName, reason: String) -> Error {
     let slot = name.to_string();
     Error::Missed { slot, reason }
 }
