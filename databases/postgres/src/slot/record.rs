@@ -6,7 +6,7 @@
 //! | 2 | also has a state. Releases that know only version 1 would confirm past its load, and refuse it |
 //! | 3 | also has orders of single tables, since its last whole load. Releases that know only version 2 refuse it too |
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use postgres_protocol::escape::escape_literal;
 use serde::{Deserialize, Serialize};
@@ -43,6 +43,12 @@ pub(super) struct Record {
     pub(super) xmin: String,
     /// The name of each table at that time, by its membership.
     pub(super) tables: BTreeMap<u32, String>,
+    /// The oid of each table, by its membership. Earlier releases have not recorded it.
+    #[serde(default)]
+    oids: BTreeMap<u32, u32>,
+    /// The names that earlier records had for a table, by its oid. They stay after it has left, because its changes may still wait.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) former_names: BTreeMap<u32, BTreeSet<String>>,
     /// The oids of the tables that had no key.
     #[serde(default)]
     pub(super) keyless: Vec<u32>,
@@ -106,6 +112,7 @@ impl Record {
         let key_index = key_index("prrelid", &Preference::default());
         format!(
             "SELECT json_build_object('version', {WITHOUT_STATE}, 'publication', p.oid::int8, 'xmin', p.xmin,
+            'oids', (SELECT coalesce(json_object_agg(oid, prrelid::int8), json_build_object()) FROM pg_publication_rel WHERE prpubid = p.oid),
             'keyless', ARRAY(SELECT prrelid::int8 FROM pg_publication_rel WHERE prpubid = p.oid AND NOT EXISTS{key_index}),
             'tables', (SELECT coalesce(json_object_agg(r.oid, concat_ws('.', quote_ident(nullif(nspname, 'public')),
                 quote_ident(relname))), json_build_object()) FROM pg_publication_rel r JOIN pg_class c ON c.oid = prrelid
@@ -171,6 +178,7 @@ impl Record {
         record.version = WITH_PARTIAL_LOADS;
         for member in members {
             record.partial.insert(member.oid, position);
+            record.oids.insert(member.membership, member.oid);
             record
                 .tables
                 .extend(current.tables.remove_entry(&member.membership));
@@ -202,22 +210,26 @@ impl Record {
 
     /// Returns the record of the publication as it is now, with the recorded order.
     async fn renewed(db: &mut Connection, publication: &str) -> Result<Self, Error> {
-        Ok(match Self::read(db, publication).await? {
-            (current, None) => current,
-            (
-                Self {
-                    xmin,
-                    tables,
-                    keyless,
-                    ..
-                },
-                Some(stored),
-            ) => Self {
-                xmin,
-                tables,
-                keyless,
-                ..stored
-            },
+        let (current, stored) = Self::read(db, publication).await?;
+        let Some(mut stored) = stored else {
+            return Ok(current);
+        };
+        for (membership, name) in &stored.tables {
+            let oid = stored.oids.get(membership).or(current.oids.get(membership));
+            if let Some(oid) = oid.filter(|_| current.tables.get(membership) != Some(name)) {
+                stored
+                    .former_names
+                    .entry(*oid)
+                    .or_default()
+                    .insert(name.clone());
+            }
+        }
+        Ok(Self {
+            xmin: current.xmin,
+            tables: current.tables,
+            oids: current.oids,
+            keyless: current.keyless,
+            ..stored
         })
     }
 

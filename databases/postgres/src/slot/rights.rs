@@ -9,10 +9,11 @@ use super::access::{Access, Subject};
 use super::chosen::{ChosenColumn, ChosenTable, FormerName, find_chosen};
 use super::state::{Publication, SlotName};
 use crate::catalog::choice::Columns;
-use crate::catalog::name::Name;
+use crate::catalog::name::{Name, PUBLIC};
 use crate::connection::wire::Connection;
 use crate::error::Error;
 use crate::plan::Plan;
+use crate::warning::warn_once;
 
 /// All that decides which columns of a table a consumer gets.
 pub(super) struct Grant<'a> {
@@ -33,6 +34,8 @@ pub(super) struct Rights {
     /// The tables whose rights were read after the last snapshot. They are newer than any transaction that it sees.
     covered: BTreeSet<u32>,
     keyless: Vec<u32>,
+    /// Each name under which a table was installed, with the table's oid.
+    installed_names: Vec<(u32, Name)>,
 }
 
 impl Rights {
@@ -52,6 +55,7 @@ impl Rights {
             current: BTreeMap::new(),
             covered: BTreeSet::new(),
             keyless: publication.keyless(),
+            installed_names: installed_names(publication),
         };
         let subjects = Vec::from_iter(
             rights
@@ -75,6 +79,7 @@ impl Rights {
         self.covered.clear();
         self.members = names_in(publication);
         self.keyless = publication.keyless();
+        self.installed_names = installed_names(publication);
     }
 
     pub(super) fn note_snapshot(&mut self) {
@@ -139,8 +144,23 @@ impl Rights {
     }
 
     fn columns(&self, oid: u32, name: &Name) -> &Columns {
-        self.chosen(oid, name)
-            .map_or(&Columns::All, |chosen| &chosen.columns)
+        if let Some(chosen) = self.chosen(oid, name) {
+            return &chosen.columns;
+        }
+        // A migration may rename `users` to `users_old`, and create it anew. The list for `users` was meant for both.
+        let was_called =
+            |chosen: &&ChosenTable| self.installed_names.contains(&(oid, chosen.name.clone()));
+        let Some(successor) = self.chosen.iter().find(was_called) else {
+            return &Columns::All;
+        };
+        if successor.columns != Columns::All {
+            warn_once(&format!(
+                "table {name} was installed as {}, so it shows only the columns that are chosen for that name: give it its own \
+                 --columns, or remove it from the slot",
+                successor.name
+            ));
+        }
+        &successor.columns
     }
 
     fn chosen(&self, oid: u32, name: &Name) -> Option<&ChosenTable> {
@@ -156,4 +176,24 @@ fn names_in(publication: &Publication) -> BTreeMap<u32, Name> {
         .iter()
         .map(|member| (member.oid, member.name()))
         .collect()
+}
+
+fn installed_names(publication: &Publication) -> Vec<(u32, Name)> {
+    let Some(record) = publication.record() else {
+        return Vec::new();
+    };
+    let mut names = Vec::new();
+    for member in &publication.members {
+        names.extend(
+            record
+                .tables
+                .get(&member.membership)
+                .map(|name| (member.oid, name)),
+        );
+    }
+    for (oid, former) in &record.former_names {
+        names.extend(former.iter().map(|name| (*oid, name)));
+    }
+    let parse = |(oid, text): (u32, &String)| Some((oid, Name::parse(text, PUBLIC).ok()?));
+    names.into_iter().filter_map(parse).collect()
 }

@@ -270,7 +270,7 @@ impl Relation {
         };
         if let Some(hidden) = key.iter().find(|position| !shown.contains(position)) {
             return Err(self.unfit(format!(
-                "the key of its earlier changes has column {:?}, which is hidden now: consume those without a choice of columns, \
+                "the key of its earlier changes has column {:?}, which is hidden now: choose it too, or consume those without a choice of columns, \
                  as a role that may read all of them",
                 self.columns[*hidden].name
             )));

@@ -1,0 +1,44 @@
+"""`--columns` after a migration that renames a table, and creates it anew."""
+
+import subprocess
+
+from processes import KVWATCH
+from slots import SlotTest
+
+RENAME = "ALTER TABLE events RENAME TO old"
+CREATE = "CREATE TABLE events(LIKE old INCLUDING ALL); INSERT INTO events VALUES(2, 'bob', 'hidden')"
+WRITE = "UPDATE old SET body = body"
+COLUMNS = "--columns=events=body"
+
+
+class RenamedTest(SlotTest):
+    def setUp(self):
+        super().setUp()
+        self.execute("ALTER TABLE events ADD secret text; INSERT INTO events VALUES(1, 'ada', 'hidden')")
+
+    def rows(self, *flags):
+        return [(line["key"], line["row"]) for line in self.drain(*flags) if "row" in line]
+
+    def test_load_hides_the_old_tables_columns(self):
+        self.order_load("events")
+        self.drain(COLUMNS)
+        self.execute(f"{RENAME}; {CREATE}; {WRITE}")
+        self.install()
+        old = ("old/1", {"id": 1, "body": "ada"})
+        self.assertEqual(self.rows(COLUMNS), [old, old, ("events/2", {"id": 2, "body": "bob"})])
+        self.execute(WRITE)
+        self.assertEqual(self.rows(COLUMNS, "--columns=old=secret"), [("old/1", {"id": 1, "secret": "hidden"})])
+
+    def test_backlog_hides_a_dropped_tables_columns(self):
+        self.install()
+        self.execute(f"{RENAME}; {CREATE}; {WRITE}; DROP TABLE old")
+        self.install(status=1)
+        # The catalog no longer tells that `id` was the primary key.
+        self.assertIn("choose it too", self.refusal(COLUMNS))
+        self.assertEqual(self.rows(f"{COLUMNS},id"), [("old/1", {"id": 1, "body": "ada"})])
+
+    def test_plain_rename_keeps_all_columns(self):
+        self.install()
+        self.execute(f"{RENAME}; {WRITE}")
+        self.install("old")
+        self.assertEqual(self.rows(), [("old/1", {"id": 1, "body": "ada", "secret": "hidden"})])
