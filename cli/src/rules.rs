@@ -29,7 +29,9 @@ mod tests;
 mod users;
 pub(crate) mod value;
 
-pub(crate) use self::plan::{Catalog, Keyed, Plan, needed_columns, resolve, spell, table_name};
+pub(crate) use self::plan::{
+    Catalog, Keyed, Plan, has_columns, needed_columns, resolve, spell, table_name,
+};
 pub(crate) use self::policy::Policy;
 pub(crate) use self::rows::Rows;
 pub(crate) use self::stream::{Window, Windows, intersect, nothing};

@@ -42,3 +42,19 @@ class RenamedTest(SlotTest):
         self.execute(f"{RENAME}; {WRITE}")
         self.install("old")
         self.assertEqual(self.rows(), [("old/1", {"id": 1, "body": "ada", "secret": "hidden"})])
+
+    def test_follower_refuses_the_old_table(self):
+        install = ["install", self.url, "--table=events"]
+        script = subprocess.check_output([KVWATCH, *install, "--sql"], text=True)
+        for first_install in [lambda: self.kvwatch(*install), lambda: self.execute(script)]:
+            first_install()
+            self.execute(RENAME)
+            self.assertIn("hidden", self.kvwatch("tail", self.url, "--once"))
+            self.execute(CREATE)
+            self.kvwatch(*install)
+            self.assertIn("`old` was installed as `events`", self.kvwatch("tail", self.url, "--once", COLUMNS, status=1))
+            for remedy in ["--table=events", "--columns=old=body"]:
+                said = self.kvwatch("tail", self.url, "--once", COLUMNS, remedy)
+                self.assertEqual(("bob" in said, "hidden" in said), (True, False))
+            self.kvwatch("remove", self.url)
+            self.execute("DROP TABLE events; ALTER TABLE old RENAME TO events")

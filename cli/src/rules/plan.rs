@@ -19,7 +19,7 @@ use kvwatch::Selector;
 pub(crate) use self::catalog::{Catalog, spell, table_name};
 use self::error::PlanError;
 use self::tables::Planner;
-pub(crate) use self::tables::{Keyed, needed_columns};
+pub(crate) use self::tables::{Keyed, has_columns, needed_columns};
 use super::policy::Policy;
 use crate::args::Keys;
 

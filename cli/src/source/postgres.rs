@@ -12,7 +12,7 @@ use super::store::Follower;
 use crate::args::Keys;
 use crate::database::postgres::{choose, explain, sql_name};
 use crate::error::Error;
-use crate::rules::needed_columns;
+use crate::rules::{has_columns, needed_columns};
 
 const POLL: Duration = Duration::from_secs(1);
 
@@ -66,6 +66,7 @@ pub(super) async fn open(
         described = describe(connection, &tables)?;
     }
     for table in &described {
+        refuse_renamed(keys, &selector, table)?;
         if let Some(columns) = needed_columns(keys, &selector, &table.name, &table.columns) {
             watched = watched
                 .table_at_most(&sql_name(&table.name), columns)
@@ -95,6 +96,22 @@ pub(super) async fn open(
     );
     opened.selector = selector;
     Ok(opened)
+}
+
+/// Refuses a table that nobody has named, if `--columns` covers only its former name.
+fn refuse_renamed(keys: &Keys, followed: &Selector, table: &TableReport) -> Result<(), Error> {
+    if keys.are_named() {
+        return Ok(());
+    }
+    let name = &table.name;
+    match &table.former_name {
+        Some(former) if has_columns(keys, followed, former) && !has_columns(keys, followed, name) => Err(format!(
+            "table `{name}` was installed as `{former}`, and would show the columns that --columns hides there: choose the \
+             tables with --table, or give `{name}` its own --columns"
+        )
+        .into()),
+        _ => Ok(()),
+    }
 }
 
 fn describe(connection: &str, tables: &[String]) -> Result<Vec<TableReport>, Error> {

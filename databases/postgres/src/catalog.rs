@@ -2,6 +2,7 @@
 
 pub(crate) mod choice;
 pub(crate) mod fingerprint;
+pub(crate) mod installed_name;
 pub(crate) mod key;
 pub(crate) mod lists;
 pub(crate) mod name;

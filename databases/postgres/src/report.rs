@@ -3,7 +3,7 @@
 use crate::catalog::choice::{Choice, Columns};
 use crate::catalog::name::Name;
 use crate::catalog::table::{Table, describe_all, describe_each, number, publications};
-use crate::catalog::{PREAMBLE, PREFIX, obstacles};
+use crate::catalog::{PREAMBLE, PREFIX, installed_name, obstacles};
 use crate::connection::open::connect;
 use crate::connection::wire::Connection;
 use crate::error::{Error, Obstacle};
@@ -52,6 +52,8 @@ pub struct TableReport {
     pub publication: Option<String>,
     /// The statement that lets a role read exactly these columns. Append the role.
     pub grant: String,
+    /// The name in keys under which the table was installed, if a migration has renamed it since.
+    pub former_name: Option<String>,
 }
 
 /// The chosen tables, or else all, whose publication makes writes fail since a migration.
@@ -163,7 +165,12 @@ pub(crate) async fn status(plan: Plan) -> Result<Report, Error> {
         Ok(Some(_)) => Mode::Polling,
         Err(_) => Mode::Refused,
     };
+    let installed_names = installed_name::read_all(&mut db).await?;
     let report = |table: Table| TableReport {
+        former_name: installed_names
+            .get(&table.oid)
+            .filter(|name| **name != table.name)
+            .map(Name::in_keys),
         name: table.name.in_keys(),
         grant: format!(
             "GRANT SELECT ({}) ON {} TO",

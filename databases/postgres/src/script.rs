@@ -5,10 +5,10 @@
 
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 
-use crate::catalog::PREFIX;
 use crate::catalog::key::{Preference, identifies_rows, key_index};
 use crate::catalog::name::{Name, PUBLIC};
 use crate::catalog::table::publications;
+use crate::catalog::{PREFIX, installed_name};
 use crate::plan::Plan;
 
 pub(crate) fn install(plan: &Plan) -> String {
@@ -16,8 +16,10 @@ pub(crate) fn install(plan: &Plan) -> String {
     let publications = indented_publications();
     let key_index = key_index("c.oid", &Preference::default());
     let identifies_rows = identifies_rows("c");
-    block(plan, "watched regclass", &format!(
+    let comments = installed_name::statements("named");
+    block(plan, "watched regclass;\n    named oid[];\n    naming text", &format!(
         "FOREACH watched IN ARRAY {tables} LOOP
+        named = array_append(named, watched::oid);
         CONTINUE WHEN EXISTS(SELECT FROM (
             {publications}
         ) ours WHERE prrelid = watched AND is_complete);
@@ -37,6 +39,10 @@ pub(crate) fn install(plan: &Plan) -> String {
                 THEN ', publish_generated_columns = stored' END, ')');
         /* Deletes nothing. Fails if the publication would make updates and deletes fail. */
         EXECUTE concat('EXPLAIN DELETE FROM ', watched);
+    END LOOP;
+    FOR naming IN {comments}
+    LOOP
+        EXECUTE naming;
     END LOOP;"
     ))
 }

@@ -4,7 +4,7 @@ use postgres_protocol::escape::escape_identifier;
 
 use crate::catalog::name::Name;
 use crate::catalog::table::{Table, describe_all, publications};
-use crate::catalog::{PREAMBLE, obstacles, random_name};
+use crate::catalog::{PREAMBLE, installed_name, obstacles, random_name};
 use crate::connection::open::connect;
 use crate::connection::wire::Connection;
 use crate::error::{Error, OWNED_BY, Obstacle};
@@ -29,6 +29,11 @@ pub(crate) async fn install(plan: Plan) -> Result<(), Error> {
             table.name.sql()
         );
         publish(&mut db, table, &sql).await?;
+    }
+    let oids = Vec::from_iter(tables.iter().map(|table| table.oid.to_string())).join(",");
+    let comments = installed_name::statements(&format!("'{{{oids}}}'"));
+    for [comment] in db.query(&format!("{PREAMBLE} {comments}")).await? {
+        db.execute(&format!("{LOCK_TIMEOUT} {comment}")).await?;
     }
     Ok(())
 }

@@ -264,8 +264,9 @@ pub(crate) fn needed_columns(
 ) -> Option<Vec<String>> {
     let is_table = |name: &str| spell(keys.rules.original(name), followed) == table;
     // If the table itself hides columns, each of its aliases must list its own.
-    let mut hiding = keys.columns.iter().map(|flag| &flag.table);
-    hiding.find(|name| keys.rules.alias(name).is_none() && is_table(name))?;
+    if !has_columns(keys, followed, table) {
+        return None;
+    }
     let named = keys.named_columns().filter(|(name, _)| is_table(name));
     let named = named.map(|(_, column)| column).chain(keys.common_columns());
     let mut needed = Vec::from_iter(named.map(|column| column.trim_matches('"').to_owned()));
@@ -278,4 +279,12 @@ pub(crate) fn needed_columns(
     let compared = keys.conditions.iter().map(|flag| flag.name.clone());
     needed.extend(compared.filter(exists));
     Some(needed)
+}
+
+/// Whether `--columns` names the table itself, and not only an alias of it.
+pub(crate) fn has_columns(keys: &Keys, followed: &Selector, table: &str) -> bool {
+    let mut names = keys.columns.iter().map(|flag| &flag.table);
+    names.any(|name| {
+        keys.rules.alias(name).is_none() && spell(keys.rules.original(name), followed) == table
+    })
 }
