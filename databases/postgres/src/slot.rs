@@ -23,6 +23,7 @@
 //!   retention  the log that the server keeps
 //!   record     the publication's comment
 //!   loaded     the tables as they were at their loads
+//!   outdated   the tables that need a load since a migration
 //! ```
 
 mod access;
@@ -39,6 +40,7 @@ mod load;
 mod loaded;
 mod monitor;
 mod outbox;
+mod outdated;
 mod reader;
 mod record;
 mod retention;
