@@ -355,7 +355,8 @@ impl EtcdSource {
 
     /// Sets the timeouts for connecting to a member, and for one call. Default: 2 and 5 seconds.
     ///
-    /// A read times out only if its response sends no bytes for that long, so a slow link needs no larger value.
+    /// A read times out only if its response sends no bytes for that long. On a slow link, raise the value only if
+    /// your own reads or `sync` calls wait that long behind other responses.
     ///
     /// ```
     /// # use kvwatch_etcd::source::EtcdSource;

@@ -96,8 +96,8 @@ impl Folder {
             let db = member.join("snap/db");
             return Err(io::Error::other(format!(
                 "it is the data directory of an etcd. To move its data, run `kvwatch-server restore \
-                 SNAPSHOT --data NEW_DIR`. The snapshot is a file of `etcdctl snapshot save`, or {} \
-                 once etcd has shut down",
+                 SNAPSHOT --data NEW_DIR --bump-revision 0`. The snapshot is a file of \
+                 `etcdctl snapshot save`, or {} once etcd has shut down",
                 db.display()
             )));
         }
