@@ -62,3 +62,25 @@ class PipeTest(SlotTest):
             self.assertEqual(tail.wait(LIMIT), 0)
             self.assertEqual(tail.stdout.read().count(b'"put"'), 100)
         self.assertEqual(self.count_waiting(), 0)
+
+    def test_late_parent_costs_only_one_wait(self):
+        # A wait for each table's page would exceed the limit.
+        tables = [f"part{nth}" for nth in range(int(LIMIT) // 5 + 2)]
+        for table in tables:
+            self.execute(f"CREATE TABLE {table}(id int PRIMARY KEY); INSERT INTO {table} VALUES(1)")
+        self.order_load(*tables)
+        tail, pipe = self.tail_into_pipe("--once")
+        self.assertEqual(tail.process.wait(LIMIT), 0)
+        self.assertEqual(pipe.read().count(b'"key":"part'), len(tables))
+
+    def test_reader_that_takes_all_and_leaves_confirms(self):
+        for nth in range(10):
+            tail, pipe = self.tail_into_pipe("--once")
+            self.await_unread_rows(pipe)
+            lines = b""
+            while lines.count(b"\n") < 100:
+                lines += pipe.read(1 << 16)
+            pipe.close()
+            self.assertEqual(tail.wait(), 0)
+            self.assertEqual(self.count_waiting(), 0)
+            self.execute(f"INSERT INTO events SELECT {nth + 1} * 100 + i, 'mail' FROM generate_series(1, 100) i")

@@ -25,6 +25,20 @@ const ONCE_WAITS: Duration = Duration::from_secs(5);
 struct Unconfirmed {
     has_commits: bool,
     is_once: bool,
+    /// Whether a wait of `--once` has timed out, and the pipe has not been seen empty since.
+    is_reader_late: bool,
+}
+
+/// Confirms when it is dropped, if the pipe is empty. A reader such as `head` leaves right after its last line,
+/// which cancels the wait for it before the next poll.
+struct ConfirmIfRead<'a>(&'a mut Consumer);
+
+impl Drop for ConfirmIfRead<'_> {
+    fn drop(&mut self) {
+        if matches!(stdout::has_unread(), Ok(false)) {
+            self.0.confirm();
+        }
+    }
 }
 
 pub(super) async fn print(
@@ -33,12 +47,13 @@ pub(super) async fn print(
     is_once: bool,
     stop: &Stop,
 ) -> Result<(), Error> {
+    let mut unconfirmed = Unconfirmed {
+        has_commits: false,
+        is_once,
+        is_reader_late: false,
+    };
     while let Some(consumer) = stop.or(source.connect(|_| ())).await {
         let mut consumer = consumer?;
-        let mut unconfirmed = Unconfirmed {
-            has_commits: false,
-            is_once,
-        };
         let ended = stop
             .or(print_until_end(&mut consumer, &mut lines, &mut unconfirmed))
             .await;
@@ -105,12 +120,17 @@ impl Unconfirmed {
         consumer: &mut Consumer,
         lines: &mut Lines<impl Write>,
     ) -> Result<(), Error> {
+        // New lines would hide that a late reader has caught up.
+        if self.is_reader_late {
+            self.is_reader_late = stdout::has_unread().map_err(Error::output)?;
+        }
         lines
             .out
             .flush()
             .and_then(|()| stdout::sync())
             .map_err(Error::output)?;
-        if self.has_commits {
+        if self.has_commits && !self.is_reader_late {
+            let _on_cancel = ConfirmIfRead(consumer);
             self.wait_for_reader().await?;
         }
         consumer.confirm();
@@ -119,10 +139,11 @@ impl Unconfirmed {
     }
 
     /// Waits until the pipe is empty. If its reader leaves first, [`stdout::closed`] ends `tail` during this wait.
-    async fn wait_for_reader(&self) -> Result<(), Error> {
+    async fn wait_for_reader(&mut self) -> Result<(), Error> {
         let began = Instant::now();
         while stdout::has_unread().map_err(Error::output)? {
             if self.is_once && began.elapsed() >= ONCE_WAITS {
+                self.is_reader_late = true;
                 break;
             }
             // The pause grows, so that an idle reader costs little CPU time.
