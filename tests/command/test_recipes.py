@@ -249,6 +249,22 @@ class ChangesTest(RecipeTest):
         self.order("tea")
         check()
 
+    def test_totals_refuse_a_database_without_their_shares(self):
+        command = self.recipe("python3 worker.py").replace(" -- ", " --once -- ")
+        self.order("tea")
+        self.finish(command)
+        with self.connect("sales.db") as sales:
+            sales.executescript("DROP VIEW sold; DROP TABLE shares; CREATE TABLE sold(item PRIMARY KEY, count)")
+        self.order("tea")
+        self.finish(command, status=1)
+        Path("worker.json").unlink()
+        self.finish(command, status=1)
+        with self.connect("sales.db") as sales:
+            sales.execute("DROP TABLE sold")
+        self.finish(command)
+        with self.connect("sales.db") as sales:
+            self.assertEqual(dict(sales.execute("SELECT * FROM sold")), {"tea": 2})
+
     def test_totals_survive_displaced_rows_and_split_transactions(self):
         self.sql("CREATE UNIQUE INDEX one_per_count ON orders(count)")
         command = self.recipe("python3 worker.py").replace(" -- ", " --max-rows 1 -- ")
