@@ -58,7 +58,11 @@ class SqliteTest(PositionTest):
     def test_reset_outlasts_a_failed_run(self):
         self.set("a", 1)
         self.kvwatch("run", self.file, "--position", self.position, "--once", "--", "false", status=1)
-        self.assertEqual([line["type"] for line in self.once("run", self.file)], ["reset"])
+        run = self.start(KVWATCH, "run", self.file, "--position", self.position, "--listen", "127.0.0.1:0", "--", "cat")
+        address = run.says(r"listening on (http://127.0.0.1:\d+)")[1]
+        self.assertEqual(run.json("type", "reason"), ("reset", "changes are missing, because the last reset was not handled"))
+        self.assertRegex(httpx.get(f"{address}/metrics").text, r"(?m)^kvwatch_run_resets_total 1$")
+        run.terminate()
 
     def test_reset_counts_unless_a_state_follows(self):
         self.set("a", 1)

@@ -54,7 +54,8 @@ class StalledTest(PositionTest):
             tail.kill()
             tail = self.resume(*self.line, *flags)
             self.set("a", 1)
-            self.assertEqual(tail.json("reason"), ("the last state is incomplete",))
+            unhandled = "changes are missing, because the last reset was not handled"
+            self.assertEqual(tail.json("reason"), ("the last state is incomplete" if "--state" in flags else unhandled,))
             tail.kill()
 
     def test_torn_changes_come_again(self):

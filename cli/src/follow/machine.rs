@@ -24,7 +24,7 @@ use super::position::Unfinished;
 
 /// The reason for the reset of a start without a position.
 pub(crate) const AT_START: &str = "the start";
-/// The reason for a reset that an earlier start has not finished.
+/// The reason for a state that an earlier start has not finished.
 pub(crate) const UNFINISHED: &str = "the last state is incomplete";
 
 /// The ways in which the commands follow differently.
@@ -166,11 +166,11 @@ impl Machine {
             reset: Some(reason),
         };
         if mark.unfinished == Some(Unfinished::State) {
-            let reason = UNFINISHED.to_owned();
             if self.policy.wants_state {
-                return self.restart_if_readable(reason);
+                return self.restart_if_readable(UNFINISHED.to_owned());
             }
-            return resume_with_reset(reason);
+            // The position does not store the first reason. No state repairs the gap, so this reset counts as one.
+            return resume_with_reset(missing("the last reset was not handled"));
         }
         if hub.lacks_begun {
             return self.restart(missing(hub.why_diverged));

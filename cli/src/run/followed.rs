@@ -98,7 +98,7 @@ impl Inlet<'_> {
     }
 
     /// Counts a reset that replaces changes. A start with a state or without `--position` has missed none,
-    /// and an unfinished reset is only a retry.
+    /// and an unfinished state is only a retry.
     fn count_reset(&self, reason: &str) {
         if self.counts_resets && ![AT_START, UNFINISHED].contains(&reason) {
             self.probe.note_reset();

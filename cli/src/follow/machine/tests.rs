@@ -145,7 +145,7 @@ fn dropped_lines_keep_their_reset_due() {
     );
     assert_eq!(
         machine.enter(LOCAL),
-        reset(Some(at(8)), "the last state is incomplete")
+        reset(Some(at(8)), &missing("the last reset was not handled"))
     );
 }
 
