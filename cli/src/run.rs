@@ -70,7 +70,7 @@ use crate::terminal::say;
 const REBUILD_PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(args: Run, stop: Stop) -> Result<(), Error> {
-    program::check(&args.command)?;
+    program::check(&args)?;
     if !args.once {
         return start_or_rebuild(&args, stop).await.map(drop);
     }

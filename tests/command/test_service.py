@@ -85,8 +85,48 @@ class BackgroundJobTest(ServiceTest):
             with self.subTest(script):
                 self.assertEqual(self.count_warnings([self.file], script), 1)
 
-    def test_a_job_with_unread_input_keeps_the_position(self):
-        commands = [["setsid", "sh", "-c", f"echo started; {HOLD}"], *(["sh", "-c", f"echo started; {script}"] for script in self.UNREAD)]
+    def test_a_daemon_in_the_group_keeps_working(self):
+        (self.directory / "hosts").write_text("one\n")
+        loop = f"f() {{ {HOLD}; :; }}; while read h; do f < /dev/null & done < hosts"
+        python = f"import subprocess; subprocess.Popen(['sh', '-c', {HOLD!r}])"
+        commands = [["bash", "-c", f"{{ {HOLD}; }} | cat &"], ["bash", "-c", loop], ["sh", "-c", loop], [sys.executable, "-c", python]]
+        for nth, command in enumerate(commands):
+            flags = [self.file, "--position", f"job{nth}", "--state", "--once"]
+            self.hold()
+            run = self.start(KVWATCH, "run", *flags, "--", *command)
+            self.assertEqual(run.process.wait(LIMIT), 0, command)
+            self.release()
+            run.wait()
+            self.assertNotIn('"ready"', self.kvwatch("run", *flags, "--", "cat"))
+
+    def test_whole_state_only_warns_of_detached_jobs(self):
+        run = self.start(KVWATCH, "run", self.file, "--position", "job", "--whole-state", "--once", "--", "setsid", "sh", "-c", HOLD)
+        self.assertEqual(run.process.wait(LIMIT), 0)
+        run.says("warning: .* still has its unread input")
+
+    def test_setsid_must_wait_with_a_position(self):
+        line = ["run", self.file, "--position", "job", "--state", "--once", "--", "setsid"]
+        for words in [["false"], ["-f", "grep", "-w", "a"]]:
+            self.assertIn("write `setsid --wait`", self.kvwatch(*line, *words, status=1))
+        self.assertIn('"ready"', self.kvwatch(*line, "-fw", "cat"))
+
+    def test_a_job_may_read_during_the_wait(self):
+        # The job reads as soon as `run` has reaped the command.
+        job = f"while kill -0 $0 2> /dev/null; do :; done; sleep 0.1; cat; {HOLD}"
+        script = f"exec 3<&0; setsid sh -c '{job}' $$ <&3 &"
+        run = self.start(KVWATCH, "run", self.file, "--position", "job", "--state", "--once", "--", "sh", "-c", script)
+        self.assertEqual(run.process.wait(LIMIT), 0)
+        self.assertEqual(run.json("type"), ("reset",))
+
+    def test_a_detached_job_keeps_the_position(self):
+        scripts = [
+            f"exec setsid sh -c '{HOLD}'",
+            f"exec 3<&0; setsid sh -c '{HOLD}' <&3 &",
+            f"exec 3< /dev/stdin; setsid sh -c '{HOLD}' &",
+            f"head -c 1 > part; setsid --fork sh -c '{HOLD}'",
+            f"{HOLD} & setsid --fork sh -c '{HOLD}'",
+        ]
+        commands = [["sh", "-c", f"echo started; {script}"] for script in scripts]
         modes = [[], ["--once"], ["--incremental"], ["--once", "--max-rows=1"], ["--state"]]
         for nth, (command, mode) in enumerate(zip(commands, modes)):
             flags = [self.file, "--position", f"job{nth}", *(flag for flag in mode if flag != "--once")]
@@ -97,7 +137,7 @@ class BackgroundJobTest(ServiceTest):
             self.assertEqual(run.process.wait(LIMIT), 1)
             self.release()
             run.wait()
-            run.says("`setsid --wait`.*`< /dev/null`")
+            run.says("`setsid --wait`.*`exec < /dev/null`")
             self.assertEqual(list(run.lines.queue), ["started\n"])
             self.assertIn(f"settings/key{nth}", self.kvwatch("run", *flags, "--once", "--", "setsid", "--wait", "cat"))
             self.assertNotIn("settings/key", self.kvwatch("run", *flags, "--once", "--", "cat"))
@@ -108,6 +148,7 @@ class BackgroundJobTest(ServiceTest):
             f"{HOLD} &",
             f"setsid --fork sh -c '{HOLD}' < /dev/null",
             f"exec < /dev/null; {HOLD} &",
+            f"exec < /dev/null; {{ setsid sh -c '{HOLD}' & }} < /dev/zero",
             f"cat > copy; exec 3<&0; {HOLD} &",
             "exec 3<&0; cat <&3 > copy & wait",
             f"exec 3<&0; setsid sh -c '{HOLD}' & echo failed; exit 1",
@@ -117,6 +158,10 @@ class BackgroundJobTest(ServiceTest):
 
 
 class SlotJobTest(SlotTest):
+    def test_setsid_must_wait_with_a_slot(self):
+        self.install()
+        self.assertIn("write `setsid --wait`", self.kvwatch("run", self.url, "--slot=mail", "--once", "--", "setsid", "cat", status=1))
+
     def test_a_job_with_unread_input_confirms_nothing(self):
         self.install()
         self.execute("INSERT INTO events VALUES(1, 'mail')")
@@ -127,7 +172,7 @@ class SlotJobTest(SlotTest):
         self.assertEqual(run.process.wait(LIMIT), 1)
         hold.unlink()
         run.wait()
-        run.says("`setsid --wait`.*`< /dev/null`")
+        run.says("`setsid --wait`.*`exec < /dev/null`")
         self.assertEqual(list(run.lines.queue), ["started\n"])
         self.assertEqual(summary(self.drain()), ["put events/1"])
 

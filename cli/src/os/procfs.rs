@@ -58,31 +58,37 @@ impl Process {
     }
 }
 
-/// Whether a process that may descend from this one has the file open. Misses the processes of other users.
+/// The processes that may descend from this one, and have the file open. Misses the processes of other users.
 #[cfg(unix)]
-pub(crate) fn is_open_elsewhere(file: &fs::File) -> bool {
+pub(crate) fn holders(file: &fs::File) -> Vec<Process> {
     use std::os::fd::AsRawFd as _;
     use std::os::unix::fs::MetadataExt as _;
 
     let (Some(own), Ok(wanted)) = (Process::find(process::id()), file.metadata()) else {
-        return false;
+        return Vec::new();
     };
     let Ok(name) = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())) else {
-        return false;
+        return Vec::new();
+    };
+    let has_file = |other: &Process| {
+        let entries = fs::read_dir(format!("/proc/{}/fd", other.id));
+        entries
+            .into_iter()
+            .flat_map(Iterator::flatten)
+            // The name comes first, because the metadata of a file on an unreachable mount would block.
+            .filter(|entry| fs::read_link(entry.path()).is_ok_and(|target| target == name))
+            .filter_map(|entry| fs::metadata(entry.path()).ok())
+            .any(|found| found.dev() == wanted.dev() && found.ino() == wanted.ino())
     };
     Process::all()
         .filter(|other| other.id != own.id && other.started >= own.started)
-        .filter_map(|other| fs::read_dir(format!("/proc/{}/fd", other.id)).ok())
-        .flat_map(Iterator::flatten)
-        // The name comes first, because the metadata of a file on an unreachable mount would block.
-        .filter(|entry| fs::read_link(entry.path()).is_ok_and(|target| target == name))
-        .filter_map(|entry| fs::metadata(entry.path()).ok())
-        .any(|found| found.dev() == wanted.dev() && found.ino() == wanted.ino())
+        .filter(has_file)
+        .collect()
 }
 
 #[cfg(not(unix))]
-pub(crate) fn is_open_elsewhere(_: &fs::File) -> bool {
-    false
+pub(crate) fn holders(_: &fs::File) -> Vec<Process> {
+    Vec::new()
 }
 
 /// Names the boot and the PID namespace. Process ids have no meaning outside them.

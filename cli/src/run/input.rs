@@ -11,6 +11,7 @@ use std::io::{
 };
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::process;
 use std::time::{Duration, Instant};
 
 use tempfile::NamedTempFile;
@@ -19,7 +20,7 @@ use super::marker::Marker;
 use super::record::{Fate, Record};
 use super::system::Job;
 use crate::error::Error;
-use crate::os::procfs;
+use crate::os::procfs::{self, Process};
 use crate::os::sharing;
 use crate::terminal::say;
 
@@ -77,6 +78,15 @@ impl<'a> Content<'a> {
             .iter()
             .try_for_each(|piece| out.write_all(piece))
     }
+}
+
+/// A process that still has unread input open after the command has exited.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Holder {
+    /// It belongs to the command's processes. A job after `&` often inherits the input without wanting it.
+    Background,
+    /// It has left them, as the child of `setsid` does.
+    Detached,
 }
 
 pub(super) struct Input {
@@ -218,30 +228,50 @@ impl Input {
             .is_some_and(|paths| !paths.input.exists())
     }
 
-    /// Whether the command has left lines unread, and a process that could still read them. Call it once, after the exit.
-    pub(super) async fn has_unfinished_reader(&mut self) -> bool {
-        let Some(mut reader) = self.reader.take() else {
-            return false;
-        };
+    /// Finds a process that could still read lines that the command has left unread. Call it once, after the exit.
+    pub(super) async fn find_holder(&mut self, job: &mut Job) -> Option<Holder> {
+        let mut reader = self.reader.take()?;
         let length = self.file.metadata().map_or(0, |found| found.len());
-        if reader
-            .stream_position()
-            .is_ok_and(|offset| offset >= length)
-        {
-            return false;
-        }
-        // From here on, only the command's processes hold the lock.
-        drop(reader);
         // After `server &`, the shell may exit before its child has replaced the input with /dev/null.
         let deadline = Instant::now() + CLOSE_WITHIN;
-        // The lock misses a file in memory, and a job that has opened /dev/stdin.
-        while self.is_in_use() || procfs::is_open_elsewhere(&self.file) {
-            if Instant::now() >= deadline {
-                return true;
+        // `reader` shows the offset, but hides the lock. So this first wait is only for visible processes.
+        loop {
+            if reader
+                .stream_position()
+                .is_ok_and(|offset| offset >= length)
+            {
+                return None;
+            }
+            if Instant::now() >= deadline || procfs::holders(&self.file).is_empty() {
+                break;
             }
             tokio::time::sleep(CLOSE_POLL).await;
         }
-        false
+        // From here on, only the command's processes hold the lock.
+        drop(reader);
+        // The lock misses a file in memory, and a job that has opened /dev/stdin.
+        while self.is_in_use() || !procfs::holders(&self.file).is_empty() {
+            if Instant::now() >= deadline {
+                return self.classify_holder(job);
+            }
+            tokio::time::sleep(CLOSE_POLL).await;
+        }
+        None
+    }
+
+    fn classify_holder(&self, job: &mut Job) -> Option<Holder> {
+        // This check comes first, so that a background job that exits now does not look detached.
+        let has_members = job.is_alive();
+        let holders = procfs::holders(&self.file);
+        if holders.is_empty() && !self.is_in_use() {
+            return None;
+        }
+        let session = Process::find(process::id()).map(|own| own.session);
+        if has_members && holders.iter().all(|holder| Some(holder.session) == session) {
+            Some(Holder::Background)
+        } else {
+            Some(Holder::Detached)
+        }
     }
 
     fn is_in_use(&self) -> bool {

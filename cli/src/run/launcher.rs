@@ -38,10 +38,9 @@ impl<'a> Launcher<'a> {
             // Without a place for the input, no run could ever start.
             Input::create(None, &Content::from_memory(b"\n"))?;
         }
-        let on_unread_input = if position.is_some() || args.follow.slot.is_some() {
-            OnUnreadInput::Exit
-        } else {
-            OnUnreadInput::Warn
+        let on_unread_input = OnUnreadInput {
+            exits: program::needs_each_line(args),
+            has_warned: false,
         };
         Ok(Self {
             args,

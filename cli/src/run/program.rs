@@ -8,6 +8,7 @@ use std::path::Path;
 use super::input::Input;
 use super::marker::Marker;
 use super::system::Job;
+use crate::args::Run;
 use crate::error::Error;
 use crate::os::lookup;
 use crate::terminal::{quote, say};
@@ -15,8 +16,17 @@ use crate::terminal::{quote, say};
 /// Words that only a shell understands.
 const OPERATORS: [&str; 6] = ["|", "||", "&&", ">", ">>", "<"];
 
+const SETSID_EXITS: &str =
+    "`setsid` exits at once, which ends the run and erases its input: write `setsid --wait`";
+
+/// Whether a successful run consumes its lines for good. With `--whole-state`, each run gets all rows again.
+pub(super) fn needs_each_line(args: &Run) -> bool {
+    args.follow.slot.is_some() || (args.follow.position.is_some() && !args.whole_state)
+}
+
 /// Refuses a program that cannot start. Otherwise a typo would show only at the first change.
-pub(super) fn check(command: &[OsString]) -> Result<(), Error> {
+pub(super) fn check(args: &Run) -> Result<(), Error> {
+    let command = &args.command;
     let program = Path::new(&command[0]);
     if command[1..]
         .iter()
@@ -24,10 +34,12 @@ pub(super) fn check(command: &[OsString]) -> Result<(), Error> {
     {
         say("warning: no shell reads the command: for a pipe or a list, write -- sh -c 'COMMAND'");
     }
-    if program.ends_with("setsid") && !command.iter().any(|word| word == "-w" || word == "--wait") {
-        say(
-            "warning: `setsid` exits at once, which ends the run and erases its input: write `setsid --wait`",
-        );
+    if program.ends_with("setsid") && !has_wait_option(&command[1..]) {
+        if needs_each_line(args) {
+            let daemon = "For a server that needs no input, write -- sh -c 'setsid SERVER &'";
+            return Err(format!("{SETSID_EXITS}. {daemon}").into());
+        }
+        say(format_args!("warning: {SETSID_EXITS}"));
     }
     if can_start(program) {
         return Ok(());
@@ -47,6 +59,16 @@ pub(super) fn check(command: &[OsString]) -> Result<(), Error> {
         Ok(_) => format!("{name} is not executable: run `chmod +x {name}`, or put its interpreter before it"),
     }
     .into())
+}
+
+/// Whether `setsid` gets `--wait`, or `-w` as in `-fw`. Its options end at the name of its program.
+fn has_wait_option(words: &[OsString]) -> bool {
+    words
+        .iter()
+        .map(|word| word.to_string_lossy())
+        .take_while(|word| word.starts_with('-'))
+        // No other option of `setsid` has this letter.
+        .any(|option| option.contains('w'))
 }
 
 fn can_start(program: &Path) -> bool {

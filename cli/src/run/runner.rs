@@ -22,9 +22,9 @@ use crate::terminal::say;
 const REPEAT_ADVICE: &str = "the next start repeats this transaction from its first row, because of --commits or --state. \
     If a rate limit ends each start within it, leave out --once";
 
-const LEFT_UNREAD_INPUT: &str = "the command has exited, but a background job still has its unread input open. \
-    The lines do not count as handled, and the next start repeats them. If the job needs them, use `setsid --wait`, or end \
-    the script with `wait`. Otherwise start the job with `< /dev/null`";
+const LEFT_UNREAD_INPUT: &str = "the command has exited, but a detached job still has its unread input open. \
+    The lines do not count as handled, and the next start repeats them. If the job needs them, use `setsid --wait`, and \
+    let the script wait for it. Otherwise begin the script with `exec < /dev/null`";
 
 pub(super) struct Runner<'a, F> {
     args: &'a Run,

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::input::Input;
+use super::input::{Holder, Input};
 use super::planner::Cause;
 use super::system::{Job, Leader, Signal, Signals};
 use crate::terminal::say;
@@ -42,22 +42,20 @@ const NO_TERMINAL: &str = "it runs in the background, so use options that ask no
 
 const UNREAD_INPUT: &str = "warning: the command has exited, but a background job still has its unread input open. \
     The input is now emptied, and its lines count as handled. If the job needs them, `wait` for it, or copy the input \
-    to a file first. Otherwise start the job with `< /dev/null`";
+    to a file first. Otherwise begin the script with `exec < /dev/null`";
 
 /// The response to a background job that still has unread input after its command has succeeded.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum OnUnreadInput {
-    /// A position or a slot promises each line, so the run must not count.
-    Exit,
-    Warn,
+pub(super) struct OnUnreadInput {
+    /// Whether a detached job ends `run`. Every other job only gets the warning.
+    pub(super) exits: bool,
     /// The warning appears only once.
-    Ignore,
+    pub(super) has_warned: bool,
 }
 
 /// The end of one run.
 pub(super) enum Outcome {
     Succeeded,
-    /// A background job has lost lines. `run` must exit, because each retry would start another job.
+    /// A detached job has lost lines. `run` must exit, because each retry would start another job.
     LeftUnreadInput,
     Failed(Failure),
     /// `run` must exit.
@@ -179,14 +177,17 @@ impl Supervisor {
         }
         // Only a success can lose lines: any other run is repeated.
         let has_succeeded = self.stopped.is_none() && self.failure.is_none();
-        let must_check = has_succeeded && *on_unread_input != OnUnreadInput::Ignore;
-        let loses_lines = must_check && self.input.has_unfinished_reader().await;
+        let holder = if has_succeeded && (on_unread_input.exits || !on_unread_input.has_warned) {
+            self.input.find_holder(&mut self.job).await
+        } else {
+            None
+        };
         self.input.erase();
-        if loses_lines {
-            if *on_unread_input == OnUnreadInput::Exit {
-                return Outcome::LeftUnreadInput;
-            }
-            *on_unread_input = OnUnreadInput::Ignore;
+        if holder == Some(Holder::Detached) && on_unread_input.exits {
+            return Outcome::LeftUnreadInput;
+        }
+        if holder.is_some() && !on_unread_input.has_warned {
+            on_unread_input.has_warned = true;
             say(UNREAD_INPUT);
         }
         if self.stopped.is_some() {
