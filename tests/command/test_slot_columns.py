@@ -87,13 +87,20 @@ class ColumnsTest(SlotTest):
         self.execute("ALTER PUBLICATION slot_mail_kvwatch SET TABLE events(id, body), other")
         self.install(status=1)
         self.execute("INSERT INTO events VALUES(1, 'ada', 'hidden')")
-        self.assertRegex(self.refusal(), "only a column list hides.*--columns events=id,body`.*grant")
+        self.assertRegex(self.refusal(), "only a column list hides.*--columns public.events=id,body`.*grant")
         self.kvwatch("status", self.url)
         self.assertEqual(self.rows("id,body"), [{"id": 1, "body": "ada"}])
         self.execute("INSERT INTO events VALUES(2, 'bob', 'hidden')")
         self.assertEqual(self.drain(url=self.reader)[0]["row"], {"id": 2, "body": "bob"})
         eventually(lambda: not self.slot("active"))
         self.kvwatch("remove", self.url, "--slot=mail")
+
+    def test_advised_columns_work_beside_a_namesake(self):
+        self.execute("""CREATE SCHEMA app; CREATE TABLE app.events(id int PRIMARY KEY);
+            CREATE PUBLICATION kvwatch_list FOR TABLE events(id, body); INSERT INTO events VALUES(1, 'ada', 'hidden')""")
+        url = f"{self.url}?search_path=app,public"
+        advice = self.refusal(url=url).split("`")[1].split()
+        self.assertEqual(self.drain(*advice, url=url)[0]["row"], {"id": 1, "body": "ada"})
 
     def test_column_list_keeps_a_rename_certain(self):
         self.execute("ALTER PUBLICATION slot_mail_kvwatch SET TABLE events(id, body)")

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::name::Name;
+use super::name::{Name, PUBLIC};
 use super::table::Table;
 use crate::error::Error;
 use crate::warning::warn_once;
@@ -20,7 +20,13 @@ pub(crate) struct Lists(Arc<Mutex<HashMap<String, Vec<String>>>>);
 
 /// Says that only a list limits a table to these columns, and names the lasting alternatives.
 pub(crate) fn only_a_list<'a>(table: &Name, columns: impl Iterator<Item = &'a str>) -> String {
-    let mut argument = format!("{table}={}", Vec::from_iter(columns).join(","));
+    // Without its schema, the name could mean another table on the search path.
+    let schema = if table.schema == PUBLIC {
+        "public."
+    } else {
+        ""
+    };
+    let mut argument = format!("{schema}{table}={}", Vec::from_iter(columns).join(","));
     if argument.contains(['"', ' ']) {
         argument = format!("'{}'", argument.replace('\'', r"'\''"));
     }
