@@ -95,6 +95,28 @@ class ColumnsTest(SlotTest):
         eventually(lambda: not self.slot("active"))
         self.kvwatch("remove", self.url, "--slot=mail")
 
+    def test_new_column_list_ends_a_running_consumer(self):
+        for change in ["", "INSERT INTO events VALUES(1, 'ada', 'hidden')"]:
+            tail = self.tail(self.url, "--slot=mail")
+            self.execute(f"CREATE PUBLICATION kvwatch_list FOR TABLE events(id, body); {change}")
+            tail.says("only a column list hides")
+            self.assertEqual(tail.wait(), 1)
+            self.assertEqual([json.loads(line) for line in tail.lines.queue], [{"type": "start"}])
+            self.execute("DROP PUBLICATION kvwatch_list")
+            eventually(lambda: not self.slot("active"))
+
+    def test_covered_column_list_ends_no_consumer(self):
+        for nth, arguments in enumerate([[self.reader], [self.url, "--columns=events=body"]]):
+            tail = self.tail(*arguments, "--slot=mail")
+            tail.line()
+            self.execute(f"CREATE PUBLICATION kvwatch_list FOR TABLE events(id, body); INSERT INTO events VALUES({nth}, 'ada', 'hidden')")
+            while (row := tail.json("row")[0])["id"] != nth:
+                pass
+            self.assertEqual(row, {"id": nth, "body": "ada"})
+            tail.kill()
+            self.execute("DROP PUBLICATION kvwatch_list")
+            eventually(lambda: not self.slot("active"))
+
     def test_advised_columns_work_beside_a_namesake(self):
         self.execute("""CREATE SCHEMA app; CREATE TABLE app.events(id int PRIMARY KEY);
             CREATE PUBLICATION kvwatch_list FOR TABLE events(id, body); INSERT INTO events VALUES(1, 'ada', 'hidden')""")

@@ -15,7 +15,8 @@ use kvwatch::{BuildError, WatchError};
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The connection string, a `PG` variable, a file that they name, or the name of a table cannot be used.
+    /// The connection string, a `PG` variable, a file that they name, or the name of a table cannot be used. A slot's
+    /// consumer also ends with this if only a column list hides a column, because a retry could show that column.
     #[error("{reason}")]
     Invalid {
         /// The cause and its remedy.

@@ -113,6 +113,8 @@ impl Access {
     }
 
     /// Fails if only a column list hides a column. A later consumer could not tell that a migration has removed the list.
+    ///
+    /// The error is final, because a consumer that retried would start, and show the column, as soon as the list is lost.
     pub(super) fn check_lists(&self, table: &Subject<'_>) -> Result<(), Error> {
         let is_listed = |column: &&CurrentColumn| column.is_readable && column.is_published;
         let granted = || self.stored().filter(|column| column.is_granted);
@@ -120,10 +122,11 @@ impl Access {
             return Ok(());
         }
         let listed = granted().filter(is_listed).map(|column| &*column.name);
-        Err(Error::Table {
-            table: table.name.to_string(),
-            reason: only_a_list(table.name, listed),
-        })
+        Err(Error::invalid(format!(
+            "table {} cannot be watched: {}",
+            table.name,
+            only_a_list(table.name, listed)
+        )))
     }
 
     /// Fails if a column of a key is known to be hidden.

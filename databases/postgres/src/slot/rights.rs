@@ -57,12 +57,7 @@ impl Rights {
             keyless: publication.keyless(),
             installed_names: installed_names(publication),
         };
-        let subjects = Vec::from_iter(
-            rights
-                .members
-                .iter()
-                .map(|(oid, name)| rights.subject(*oid, name)),
-        );
+        let subjects = rights.member_subjects();
         for (access, subject) in Access::read(db, &subjects, slot)
             .await?
             .iter()
@@ -72,6 +67,15 @@ impl Rights {
             access.check_lists(subject)?;
         }
         Ok(rights)
+    }
+
+    /// Fails if only a column list hides a column of any table, whether or not that table has had changes.
+    pub(super) async fn check_lists(&self, db: &mut Connection) -> Result<(), Error> {
+        let subjects = self.member_subjects();
+        let read = Access::read(db, &subjects, &self.slot).await?;
+        read.iter()
+            .zip(&subjects)
+            .try_for_each(|(access, subject)| access.check_lists(subject))
     }
 
     pub(super) fn expire(&mut self, publication: &Publication) {
@@ -126,6 +130,12 @@ impl Rights {
             );
             let oids = Vec::from_iter(subjects.iter().map(|subject| subject.oid));
             let read = Access::read(db, &subjects, &self.slot).await?;
+            for (oid, access) in oids.iter().zip(&read) {
+                // As at the start, only today's members count, under today's names.
+                if let Some(name) = self.members.get(oid) {
+                    access.check_lists(&self.subject(*oid, name))?;
+                }
+            }
             self.covered.extend(&oids);
             self.current.extend(oids.into_iter().zip(read));
         }
@@ -136,6 +146,14 @@ impl Rights {
             named: self.chosen(oid, name).map_or(&[], |chosen| &chosen.named),
             is_keyless: self.keyless.contains(&oid),
         })
+    }
+
+    fn member_subjects(&self) -> Vec<Subject<'_>> {
+        Vec::from_iter(
+            self.members
+                .iter()
+                .map(|(oid, name)| self.subject(*oid, name)),
+        )
     }
 
     fn subject<'a>(&'a self, oid: u32, name: &'a Name) -> Subject<'a> {

@@ -258,6 +258,10 @@ impl Session {
 
     async fn check(&mut self) -> Result<(), Error> {
         self.read_state().await?;
+        // A list may come and go before the next change reads the rights.
+        if self.state.has_lists {
+            self.rights.check_lists(&mut self.db).await?;
+        }
         self.check_standby().await?;
         self.decoder.forget_grants();
         self.visible = None;

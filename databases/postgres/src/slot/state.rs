@@ -78,6 +78,8 @@ pub(super) struct State {
     /// Whether the sender may have to wait for a standby, and the login may ask about that. Asking takes another query, because
     /// the server checks the right to a function even in a branch that does not run.
     pub(super) can_see_waits: bool,
+    /// Whether any publication of the database has a column list.
+    pub(super) has_lists: bool,
     is_standby: bool,
     is_synchronous: bool,
     may_log_in: bool,
@@ -254,7 +256,8 @@ impl State {
                 'missing_grant', (SELECT min(format('GRANT EXECUTE ON FUNCTION %s TO %I', oid::regprocedure, current_user)) FROM pg_proc
                     WHERE proname = 'pg_logical_emit_message' AND pronamespace = 'pg_catalog'::regnamespace
                         AND proargtypes[2] = 'text'::regtype AND NOT has_function_privilege(oid, 'EXECUTE')),
-                'allowed_bytes', pg_size_bytes(nullif(current_setting('max_slot_wal_keep_size'), '-1')), 'is_standby', pg_is_in_recovery(),
+                'allowed_bytes', pg_size_bytes(nullif(current_setting('max_slot_wal_keep_size'), '-1')), 'has_lists', EXISTS(SELECT FROM pg_publication_rel WHERE prattrs IS NOT NULL),
+                'is_standby', pg_is_in_recovery(),
                 'is_synchronous', {IS_SYNCHRONOUS}, 'may_log_in', {MAY_LOG_IN},
                 'can_see_waits', (current_setting('synchronized_standby_slots', true) <> ''
                     AND has_function_privilege(session_user, 'pg_stat_get_activity(integer)', 'EXECUTE')) IS TRUE,
