@@ -93,6 +93,14 @@ class PostgresTest(CommandTest):
             self.assertIn('"key":"settings/port"', self.kvwatch("tail", url, "--once", *flags))
         self.assertIn('"key":"settings/port"', self.kvwatch("tail", f"{url}&schema=public", "--once", "--table=settings"))
 
+    def test_refused_source_logs_why_it_cannot_reopen(self):
+        tail = self.tail(f"{self.url}?search_path=shop,public", "--table=settings", "--where=value=80")
+        self.cluster.sql("""BEGIN; SET ROLE app; CREATE SCHEMA shop; CREATE TABLE shop.settings(id int PRIMARY KEY);
+            ALTER TABLE settings ALTER value TYPE numeric; COMMIT""")
+        tail.says("settings is ambiguous")
+        self.cluster.sql("DROP TABLE shop.settings")
+        tail.says("(?s)is ambiguous.*live again")
+
     def test_a_new_unique_index_changes_no_keys(self):
         self.cluster.sql("""
             SET ROLE app;

@@ -73,18 +73,29 @@ async fn retry(opener: &Opener, mut later: Option<(&Origin, &mut Sink)>) -> Resu
         let delay = match (&mut later, error) {
             // An attempt may read all rows before it finds that they exceed --max-size.
             (Some((_, sink)), Error::Refused(reason)) => {
+                said.clear();
                 sink.refused(reason).max(began.elapsed().min(LONGEST_REST))
             }
-            (Some((_, sink)), error) => sink.failed(error),
-            (None, error) => {
-                if mem::replace(&mut said, error.to_string()) != said {
-                    say(format_args!("waiting, because {}", hide_secrets(&error)));
+            (Some((_, sink)), error) => {
+                // A refused sink keeps its status, and does not log later failures.
+                if matches!(sink.source().status(), Status::Refused { .. }) && !error.is_lock() {
+                    say_if_new(&error, &mut said);
                 }
+                sink.failed(error)
+            }
+            (None, error) => {
+                say_if_new(&error, &mut said);
                 failures = failures.saturating_add(1);
                 BACKOFF.delay(failures)
             }
         };
         sleep(delay).await;
+    }
+}
+
+fn say_if_new(error: &Error, said: &mut String) {
+    if mem::replace(said, error.to_string()) != *said {
+        say(format_args!("waiting, because {}", hide_secrets(error)));
     }
 }
 
