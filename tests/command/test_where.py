@@ -160,6 +160,10 @@ class SpellingsTest(CommandTest):
         self.assertEqual(self.ids("--where id=2.0"), "2")
         self.assertEqual(self.ids("--key t=id,n,v --where id=1 --where id=2 --where n=1.5 --where v=10"), "2")
 
+    def test_timestamp_without_zone_ignores_the_offset(self):
+        self.cluster.sql("ALTER TABLE t ALTER at TYPE timestamp USING at AT TIME ZONE 'UTC'")
+        self.assertEqual([self.ids(f"--where at=2027-01-05T{time}+01:00") for time in ["09:00", "10:00"]], ["1", ""])
+
     def test_text_and_relays_compare_bytes(self):
         for condition, ids in [("name=1", ""), ("name=1.0", "1"), ("mail=ann", ""), ("mail=Ann", "1")]:
             self.assertEqual(self.ids(f"--where {condition}"), ids, condition)
