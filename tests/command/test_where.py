@@ -178,6 +178,17 @@ class SpellingsTest(CommandTest):
         ]:
             self.assertIn(cause, self.kvwatch("tail", self.url, "--once", "--table=t", *flags.split(), status=1))
 
+    def test_dates_that_depend_on_datestyle_are_refused(self):
+        for date in ["01/05/2027", "13/01/2027", "01/13/2027", "27-01-05"]:
+            self.assertIn("YYYY-MM-DD", self.kvwatch("tail", self.url, "--once", "--table=t", f"--where=at={date} 09:00", status=1))
+        for date in ["2027-01-05", "20270105", "5 Jan 2027", "Jan 5 2027"]:
+            self.assertEqual(self.ids(f"--where 'at={date} 09:00'"), "1", date)
+
+    def test_misfit_names_flag_table_and_column(self):
+        self.cluster.sql("CREATE TABLE other(id int PRIMARY KEY, u text)")
+        said = self.kvwatch("tail", self.url, "--once", "--table=other", "--table=t", "--where=u=system", status=1)
+        self.assertRegex(said, "--where u=system: .*column `u` of table `t`.*uuid")
+
     def test_constants_follow_a_new_type(self):
         self.kvwatch("install", self.url, "--table=t")
         tail = self.tail(self.url, "--where=v=0", "--where=at=2027-01-05", "--state")

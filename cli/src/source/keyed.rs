@@ -7,7 +7,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kvwatch::mirror::{Snapshot, View};
 use kvwatch::{Change, Selector};
-use kvwatch_postgres::Error as PostgresError;
 use kvwatch_rows::RekeyError;
 use kvwatch_rows::derived::{self, Derivation};
 use kvwatch_rows::schema::Schema;
@@ -108,17 +107,10 @@ fn spell_constants(keys: &Keys, catalog: &mut Catalog) -> Result<(), Error> {
         // The caller reports flags that do not fit.
         _ => return Ok(()),
     };
-    let cells = match choose(connection, &[])?.spell_constants(constants.clone()) {
-        Ok(cells) => cells,
-        // This class has the errors of invalid values. A migration may still change the type.
-        Err(PostgresError::Server { code, message }) if code.starts_with("22") => {
-            return Err(Error::Refused(format!(
-                "a condition's value does not fit its column ({message}): write it as in SQL"
-            )));
-        }
-        Err(error) => return Err(explain(error)),
-    };
-    catalog.spellings = Some(constants.into_iter().zip(cells).collect());
+    let cells = choose(connection, &[])?.spell_constants(constants.clone());
+    catalog.spellings = Some(constants.into_iter().zip(cells.map_err(explain)?).collect());
+    // Only a value that does not fit its column fails now. A migration may still change the type.
+    rules::resolve(keys, catalog).map_err(|error| Error::Refused(error.to_string()))?;
     Ok(())
 }
 

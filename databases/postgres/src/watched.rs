@@ -253,7 +253,10 @@ impl Watched {
 
     /// Converts pairs of a type's name, which must come from the server, and a text to the values of rows. This is not part of the API.
     #[doc(hidden)]
-    pub fn spell_constants(&self, constants: Vec<(String, String)>) -> Result<Vec<Cell>, Error> {
+    pub fn spell_constants(
+        &self,
+        constants: Vec<(String, String)>,
+    ) -> Result<Vec<Result<Cell, String>>, Error> {
         thread::run(constants::spell(self.plan.detached(), constants))
     }
 

@@ -7,6 +7,9 @@ use kvwatch_rows::RowKey;
 use kvwatch_rows::encoding::Cell;
 use kvwatch_rows::schema::{Column, Schema};
 
+/// The value of each constant, or the reason why it has none, by its type and word.
+pub(crate) type Spellings = BTreeMap<(String, String), Result<Cell, String>>;
+
 #[derive(Clone, Debug)]
 pub(crate) struct Catalog {
     pub(crate) followed: Selector,
@@ -15,8 +18,8 @@ pub(crate) struct Catalog {
     /// The tables and names of the columns that only an earlier catalog had.
     pub(super) lost: BTreeSet<(String, String)>,
     generated: HashMap<String, Vec<String>>,
-    /// The values of constants, by their types and words. Only PostgreSQL has them.
-    pub(crate) spellings: Option<BTreeMap<(String, String), Cell>>,
+    /// Only PostgreSQL has them.
+    pub(crate) spellings: Option<Spellings>,
 }
 
 impl Catalog {

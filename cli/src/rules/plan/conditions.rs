@@ -146,7 +146,7 @@ impl Planner<'_> {
         let column = self.column(nth, column)?;
         let mut values = vec![Cell::Null];
         if !flag.is_null {
-            values = self.values(&column, &flag.value, label)?;
+            values = self.values(nth, &column, &flag.value, label)?;
             let real = flag.value.parse().ok().filter(|real: &f64| !real.is_nan());
             values.extend(real.map(Cell::Real));
             if self.catalog.columns.is_none() {

@@ -99,6 +99,12 @@ pub(super) enum Cause {
         "a condition compares with a constant, and this time moves: write a fixed date or time"
     )]
     MovingTime,
+    #[error("the value does not fit column `{column}` of table `{table}`: {reason}")]
+    Misfit {
+        table: String,
+        column: String,
+        reason: String,
+    },
     #[error(
         "keys spell a `numeric` or `char(n)` in several ways, so --where filters the rows of `{0}`: write this prefix as a --where too"
     )]

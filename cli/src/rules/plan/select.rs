@@ -144,7 +144,7 @@ impl Planner<'_> {
                     ));
                 }
                 for cell in self
-                    .values(&column, &condition.value, label)
+                    .values(nth, &column, &condition.value, label)
                     .map_err(|cause| cause.at(label))?
                 {
                     longer.extend(

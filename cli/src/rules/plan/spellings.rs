@@ -36,7 +36,12 @@ impl Planner<'_> {
     }
 
     /// Notes that the server must spell this word, and returns its spelling once the catalog has it.
-    pub(super) fn spelling(&mut self, column: &Column, word: &str) -> Result<Option<Cell>, Cause> {
+    pub(super) fn spelling(
+        &mut self,
+        nth: usize,
+        column: &Column,
+        word: &str,
+    ) -> Result<Option<Cell>, Cause> {
         let (Some(spellings), Some(type_name)) = (&self.catalog.spellings, cast(column, word))
         else {
             return Ok(None);
@@ -50,7 +55,12 @@ impl Planner<'_> {
             return Err(Cause::MovingTime);
         }
         let constant = (type_name.to_owned(), word.to_owned());
-        let spelled = spellings.get(&constant).cloned();
+        let spelled = spellings.get(&constant).cloned().transpose();
+        let spelled = spelled.map_err(|reason| Cause::Misfit {
+            table: self.policy.tables[nth].original.clone(),
+            column: column.name.clone(),
+            reason,
+        })?;
         self.constants.insert(constant);
         Ok(spelled.and_then(|cell| match cell {
             Cell::Real(real) if real.is_nan() => None,

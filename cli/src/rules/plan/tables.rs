@@ -136,6 +136,7 @@ impl<'a> Planner<'a> {
     /// The values that a word of the command line matches in a column.
     pub(super) fn values(
         &mut self,
+        nth: usize,
         column: &Column,
         word: &str,
         label: &Label,
@@ -149,7 +150,7 @@ impl<'a> Planner<'a> {
         }
         let mut values =
             value::from_word(word, column.kind).ok_or_else(|| Cause::NoBoolean(word.to_owned()))?;
-        let spelled = self.spelling(column, word)?;
+        let spelled = self.spelling(nth, column, word)?;
         values.extend(spelled.filter(|cell| !values.contains(cell)));
         Ok(values)
     }
