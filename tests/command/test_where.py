@@ -189,6 +189,10 @@ class SpellingsTest(CommandTest):
         said = self.kvwatch("tail", self.url, "--once", "--table=other", "--table=t", "--where=u=system", status=1)
         self.assertRegex(said, "--where u=system: .*column `u` of table `t`.*uuid")
 
+    def test_one_connection_is_enough(self):
+        self.cluster.sql("CREATE ROLE single LOGIN PASSWORD 'a' CONNECTION LIMIT 1; GRANT SELECT ON t TO single")
+        self.assertEqual(self.ids("--where v=0", self.cluster.url("single:a")), "1")
+
     def test_constants_follow_a_new_type(self):
         self.kvwatch("install", self.url, "--table=t")
         tail = self.tail(self.url, "--where=v=0", "--where=at=2027-01-05", "--state")

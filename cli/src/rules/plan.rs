@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use kvwatch::Selector;
 
-pub(crate) use self::catalog::{Catalog, spell, table_name};
+pub(crate) use self::catalog::{Catalog, Spellings, spell, table_name};
 use self::error::PlanError;
 use self::tables::Planner;
 pub(crate) use self::tables::{Keyed, has_columns, needed_columns};

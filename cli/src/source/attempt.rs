@@ -9,6 +9,7 @@ use super::{etcd, http, keyed, postgres, sqlite};
 use crate::args::Keys;
 use crate::args::typos;
 use crate::error::Error;
+use crate::rules::Spellings;
 
 /// What lasts from one attempt to the next.
 pub(super) struct Opener {
@@ -38,10 +39,15 @@ pub(super) async fn attempt(opener: &Opener, previous: Option<&Origin>) -> Resul
             during_migration: start.during_migration,
             ..Start::MIRROR
         };
-        let base = connect(&keyed::whole_tables(keys), &mirror, safeguards, previous).await?;
-        base.state(transient).await?.ok_or_else(changed)?;
         let earlier = previous.and_then(|origin| origin.catalog.as_ref());
-        keyed::derive(keys, base, earlier).await?
+        let mut spellings = Spellings::new();
+        loop {
+            let base = connect(&keyed::whole_tables(keys), &mirror, safeguards, previous).await?;
+            base.state(transient).await?.ok_or_else(changed)?;
+            if let Some(derived) = keyed::derive(keys, base, earlier, &mut spellings).await? {
+                break derived;
+            }
+        }
     };
     if start.wants_state {
         origin.state(transient).await?.ok_or_else(changed)?;

@@ -1,12 +1,13 @@
 //! A source that derives from the one that the user names, by a [`Plan`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use kvwatch::mirror::{Snapshot, View};
 use kvwatch::{Change, Selector};
+use kvwatch_postgres::Error as PostgresError;
 use kvwatch_rows::RekeyError;
 use kvwatch_rows::derived::{self, Derivation};
 use kvwatch_rows::schema::Schema;
@@ -16,8 +17,10 @@ use super::store::Follower;
 use crate::args::{Keys, connection};
 use crate::database::postgres::{choose, explain};
 use crate::error::Error;
-use crate::rules::{self, Catalog, Grants, Plan, Rows};
+use crate::rules::{self, Catalog, Grants, Plan, Rows, Spellings};
 use crate::terminal::say;
+
+const TOO_MANY_CONNECTIONS: &str = "53300";
 
 const KEYED: Kind = Kind {
     is_remote: false,
@@ -41,15 +44,20 @@ pub(super) fn whole_tables(keys: &Keys) -> Keys {
 }
 
 /// Derives the keys from a `base` that has read the [whole tables](whole_tables).
+///
+/// Returns `None` if the base had to give up its connection. Call it again with a new base and the same `spellings`.
 pub(super) async fn derive(
     keys: &Keys,
     base: Origin,
     earlier: Option<&Catalog>,
-) -> Result<Origin, Error> {
+    spellings: &mut Spellings,
+) -> Result<Option<Origin>, Error> {
     let schema = base.schema.clone().unwrap_or_default();
     let version = schema.version();
     let mut catalog = Catalog::read(&base.selector, base.schema.as_ref(), earlier);
-    spell_constants(keys, &mut catalog)?;
+    if spell_constants(keys, &base, &mut catalog, spellings)? == Base::Closed {
+        return Ok(None);
+    }
     // Rules that have fit before may be halfway through a migration.
     let may_heal = earlier.is_some() && !keys.rules.grants.is_empty();
     let (plan, warnings) = match rules::resolve(keys, &catalog) {
@@ -93,25 +101,49 @@ pub(super) async fn derive(
     derived.catalog = Some(catalog);
     derived.grants = grants;
     derived.base = Some(Box::new(base));
-    Ok(derived)
+    Ok(Some(derived))
 }
 
-/// Asks PostgreSQL how rows spell the constants of the flags.
-fn spell_constants(keys: &Keys, catalog: &mut Catalog) -> Result<(), Error> {
+/// Asks PostgreSQL how rows spell the constants of the flags that are not yet `known`. This may close the `base`.
+fn spell_constants(
+    keys: &Keys,
+    base: &Origin,
+    catalog: &mut Catalog,
+    known: &mut Spellings,
+) -> Result<Base, Error> {
     let Some(connection) = connection(&keys.source) else {
-        return Ok(());
+        return Ok(Base::Open);
     };
-    catalog.spellings = Some(BTreeMap::new());
-    let constants = match rules::resolve(keys, catalog) {
-        Ok((plan, _)) if !plan.constants.is_empty() => Vec::from_iter(plan.constants),
-        // The caller reports flags that do not fit.
-        _ => return Ok(()),
+    catalog.spellings = Some(known.clone());
+    // The caller reports flags that do not fit.
+    let Ok((plan, _)) = rules::resolve(keys, catalog) else {
+        return Ok(Base::Open);
     };
-    let cells = choose(connection, &[])?.spell_constants(constants.clone());
-    catalog.spellings = Some(constants.into_iter().zip(cells.map_err(explain)?).collect());
+    let mut constants = Vec::from_iter(plan.constants);
+    constants.retain(|constant| !known.contains_key(constant));
+    if constants.is_empty() {
+        return Ok(Base::Open);
+    }
+    let database = choose(connection, &[])?;
+    let mut state = Base::Open;
+    let mut cells = database.spell_constants(constants.clone());
+    if matches!(&cells, Err(PostgresError::Server { code, .. }) if code == TOO_MANY_CONNECTIONS) {
+        // The base has the role's last connection.
+        base.close();
+        state = Base::Closed;
+        cells = database.spell_constants(constants.clone());
+    }
+    known.extend(constants.into_iter().zip(cells.map_err(explain)?));
+    catalog.spellings = Some(known.clone());
     // Only a value that does not fit its column fails now. A migration may still change the type.
     rules::resolve(keys, catalog).map_err(|error| Error::Refused(error.to_string()))?;
-    Ok(())
+    Ok(state)
+}
+
+#[derive(PartialEq)]
+enum Base {
+    Open,
+    Closed,
 }
 
 /// Like a lock, this is waited for even at the start.
