@@ -186,7 +186,8 @@ fn incomplete_rows_pass_after_an_added_column() {
 #[test]
 fn starts_and_retries_count_no_reset() {
     let directory = installed();
-    for (nth, flags) in ["", "--position job.json", "--position job.json"]
+    // The position comes first, because a missing file counts once the log has had a change.
+    for (nth, flags) in ["--position job.json", "--position job.json", ""]
         .iter()
         .enumerate()
     {
