@@ -8,11 +8,9 @@ import re
 import shlex
 import subprocess
 
-import psycopg
 from link import Link
 from processes import KVWATCH, eventually
 from slots import summary
-from test_probe import Probed
 from test_slot_load import LOAD, LoadTest
 
 EVENTS = ["truncate events", *LOAD[1:-1]]
@@ -25,8 +23,8 @@ class ReloadTest(LoadTest):
         self.execute("CREATE TABLE notes(id integer PRIMARY KEY); INSERT INTO notes VALUES(1), (2)")
         self.order_load("events")
 
-    def probe(self, status=0, url=None):
-        return self.kvwatch("status", url or self.url, "--slot=mail", status=status)
+    def probe(self):
+        return self.kvwatch("status", self.url, "--slot=mail")
 
 
 class OrderTest(ReloadTest):
@@ -103,7 +101,7 @@ class OrderTest(ReloadTest):
         self.execute("ALTER TABLE events RENAME TO mails")
         self.assertRegex(self.load("mails", status=1), "renamed table.*--state")
         self.load("notes")
-        self.assertRegex(self.probe(status=1), "table mails .* --state`")
+        self.assertRegex(self.probe(), "table mails .* --state`")
         self.execute("DROP TABLE notes")
         self.assertRegex(self.load("mails", status=1), "notes was dropped.*--state")
         self.kvwatch("remove", self.url, "--slot=mail")
@@ -123,26 +121,26 @@ class DifferenceTest(ReloadTest):
 
     def test_each_migration_names_its_reload(self):
         run = self.consume("cat")
-        changes = ["ALTER n TYPE text", "RENAME n TO o", "DROP name", "DETACH PARTITION p0"]
+        changes = ["ADD m integer DEFAULT 1", "ALTER n TYPE text", "RENAME n TO o", "DROP m", "DETACH PARTITION p0"]
         migrations = [*(f'ALTER TABLE "It\'s" {change}' for change in changes), "DROP TABLE p1", "ALTER TYPE mood RENAME VALUE 'ok' TO 'fine'"]
         for count, migration in enumerate(migrations, 1):
             self.execute(migration)
             self.assertNotIn("reset", self.install())
-            [advice] = re.findall("differs from its load.*`kvwatch (.*)`", self.probe(status=1))
+            [advice] = re.findall("differs from its load.*`kvwatch (.*)`", self.probe())
             eventually(lambda count=count, advice=advice: "".join(run.messages).count(advice) == count)
             self.kvwatch(*shlex.split(advice.replace("URL", self.url)))
             self.assertEqual(summary(json.loads(run.line()) for _ in range(2)), ["truncate It's", "ready"])
             self.assertNotIn("differs", self.probe())
 
     def test_another_tables_load_hides_no_difference(self):
-        self.execute("ALTER TABLE events ADD later text DEFAULT 'x'")
+        self.execute("ALTER TABLE events ADD later text")
         self.load("notes")
         self.kvwatch("remove", self.url, "--slot=mail", "--table=notes")
-        self.assertIn("--load public.events", self.probe(status=1))
+        self.assertIn("--load public.events", self.probe())
 
     def test_probe_warns_only_of_its_own_slot(self):
         self.kvwatch("install", self.url, "--slot=other", "--table=notes", "--state")
-        self.execute("ALTER TABLE notes ADD later text DEFAULT 'x'")
+        self.execute("ALTER TABLE notes ADD later text")
         self.assertNotIn("differs", self.probe())
         self.assertIn("--slot other --load public.notes", self.kvwatch("status", self.url))
 
@@ -155,75 +153,12 @@ class DifferenceTest(ReloadTest):
             ALTER TABLE "It's" ALTER name TYPE varchar(9), ALTER n SET DEFAULT 1, ALTER n SET NOT NULL; ALTER TYPE mood ADD VALUE 'new';
             CREATE TABLE rest PARTITION OF "It's" DEFAULT""")
         self.assertEqual((self.drain(), self.messages), ([], ""))
-        self.probe()
-
-    def test_empty_column_hides_no_other_difference(self):
-        self.execute("""ALTER TABLE "It's" ADD later text; DROP TABLE p1""")
-        self.assertIn("a partition that is gone", self.probe(status=1))
 
     def test_earlier_record_is_silent(self):
         record = json.dumps({name: value for name, value in self.record().items() if name != "structures"})
         self.execute(f"COMMENT ON PUBLICATION slot_mail_kvwatch IS $${record}$$; ALTER TABLE events DROP body")
         self.load("notes")
         self.assertEqual((summary(self.drain()), self.messages), ([*NOTES, "ready"], ""))
-
-
-class OutdatedTest(Probed, ReloadTest):
-    def setUp(self):
-        super().setUp()
-        self.drain()
-        self.flags = [self.url, "--slot=mail"]
-
-    def test_checks_fail_until_the_load_is_ordered(self):
-        self.execute("ALTER TABLE events ADD lang text NOT NULL DEFAULT 'en'; INSERT INTO events VALUES(11)")
-        self.assertEqual(summary(self.drain(status=1)), ["put events/11"])
-        self.assertIn("--load public.events", self.messages)
-        self.execute("INSERT INTO events VALUES(12)")
-        self.assertEqual(summary(self.run_once("cat", status=1)), ["put events/12"])
-        self.assertEqual(self.drain(status=1), [])
-        self.listen()
-        self.expect("503 stale", ready=0)
-        [advice] = re.findall("`kvwatch (.*)`", self.probe(status=1))
-        self.kvwatch(*shlex.split(advice.replace("URL", self.url)))
-        self.expect_idle()
-        self.probe()
-
-    def test_running_consumer_turns_stale_and_continues(self):
-        self.listen()
-        self.expect_idle()
-        self.execute("ALTER TABLE events ADD lang text DEFAULT 'en'")
-        self.expect("503 stale")
-        end = self.execute("INSERT INTO events VALUES(11) RETURNING pg_current_wal_insert_lsn()")
-        eventually(lambda: self.slot(f"confirmed_flush_lsn > '{end}'"))
-        self.assertIn("events/11", (self.directory / "log").read_text())
-
-    def test_empty_column_fails_no_check(self):
-        self.execute("ALTER TABLE events ADD note text")
-        self.probe()
-        self.assertEqual((self.drain(), self.messages), ([], ""))
-        self.listen()
-        self.expect_idle()
-        # The second migration shows that the consumer has checked again.
-        self.execute("UPDATE events SET note = 'later'; ALTER PUBLICATION slot_mail_kvwatch ADD TABLE notes")
-        self.job.says("table notes is new")
-        self.assertNotIn("table events", "".join(self.job.messages))
-
-    def test_hidden_column_fails_no_check(self):
-        self.execute("""CREATE ROLE reader LOGIN REPLICATION PASSWORD 'x'; GRANT SELECT(id, body) ON events TO reader;
-            CREATE ROLE monitor LOGIN PASSWORD 'x'; ALTER TABLE events ADD secret text DEFAULT 'x'""")
-        reader = self.cluster.url("reader:x")
-        self.assertEqual((self.drain("--columns=events=body"), self.messages), ([], ""))
-        self.assertEqual((self.drain(url=reader), self.messages), ([], ""))
-        self.probe(url=reader)
-        self.probe(url=self.cluster.url("monitor:x"), status=1)
-
-    def test_locked_table_blocks_no_check(self):
-        self.execute("ALTER TABLE events ADD note text")
-        with psycopg.connect(self.url) as migration:
-            migration.execute("LOCK events")
-            self.listen()
-            self.expect("503 stale")
-        self.expect_idle()
 
 
 class CostTest(ReloadTest):

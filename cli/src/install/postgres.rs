@@ -84,7 +84,7 @@ pub(super) fn status(connection: &str, tables: &[String]) -> Result<(), Error> {
     describe_slots(connection, "")
 }
 
-/// Fails unless the slot has every change, can be consumed, and needs no load.
+/// Fails unless the slot has every change, and can be consumed.
 pub(super) fn probe(connection: &str, name: &str) -> Result<(), Error> {
     let mut slots = choose(connection, &[])?
         .slots()
@@ -97,13 +97,9 @@ pub(super) fn probe(connection: &str, name: &str) -> Result<(), Error> {
     let printed = print(&summarize(&slot));
     say_warnings(&slot);
     // A role for monitoring need not be one that may consume.
-    if let Some(error) = slot.error.filter(|error| !error.is_refusal()) {
-        return Err(explain(error));
-    }
-    if slot.needs_load {
-        return Err(format!("slot {} needs a load: run the commands above", slot.name).into());
-    }
-    printed
+    slot.error
+        .filter(|error| !error.is_refusal())
+        .map_or(printed, |error| Err(explain(error)))
 }
 
 fn say_warnings(slot: &SlotReport) {

@@ -23,7 +23,6 @@
 //!   retention  the log that the server keeps
 //!   record     the publication's comment
 //!   loaded     the tables as they were at their loads
-//!   outdated   the tables that need a load since a migration
 //! ```
 
 mod access;
@@ -40,7 +39,6 @@ mod load;
 mod loaded;
 mod monitor;
 mod outbox;
-mod outdated;
 mod reader;
 mod record;
 mod retention;

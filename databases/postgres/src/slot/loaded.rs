@@ -11,14 +11,6 @@ use crate::catalog::name::{Name, PUBLIC};
 use crate::connection::wire::Connection;
 use crate::error::Error;
 
-/// The part of a row of `pg_attribute` that [`Structure`] hashes.
-pub(super) const COLUMN: &str =
-    "ROW(attnum, attname, atttypid, CASE WHEN atttypid <> 'varchar'::regtype THEN atttypmod END)";
-/// Whether the stream of a row of `pg_publication_rel` has that column.
-pub(super) const IS_STREAMED: &str =
-    "attrelid = prrelid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''
-    AND (prattrs IS NULL OR attnum = ANY(prattrs::int2[]))";
-
 /// How a table differs from its load.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Difference {
@@ -26,8 +18,7 @@ pub(super) enum Difference {
     Name,
     /// It is new, or has another key.
     Key,
-    /// Only its columns differ. This is their hash at the load.
-    Columns(i64),
+    Columns,
     Labels,
     Partitions,
 }
@@ -36,7 +27,7 @@ impl Difference {
     pub(super) fn advice(self, table: &Name, slot: impl Display) -> String {
         let cause = match self {
             Self::Name | Self::Key => "is new, or has another name or key",
-            Self::Columns(_) => "differs from its load in its columns",
+            Self::Columns => "differs from its load in its columns",
             Self::Labels => "differs from its load in a label of an enum",
             Self::Partitions => "differs from its load by a partition that is gone",
         };
@@ -119,9 +110,10 @@ impl Current {
                         UNION SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = tree.oid WHERE NOT inhdetachpending
                     ) SELECT oid::int8 FROM tree)))
             FROM pg_publication_rel r LEFT JOIN LATERAL {key_index} key_index ON true, LATERAL (
-                SELECT array_agg({COLUMN} ORDER BY attnum),
+                SELECT array_agg(ROW(attnum, attname, atttypid, CASE WHEN atttypid <> 'varchar'::regtype THEN atttypmod END) ORDER BY attnum),
                     array_agg(atttypid) FILTER (WHERE atttypid >= {FIRST_OWN_OID})
-                FROM pg_attribute WHERE {IS_STREAMED}
+                FROM pg_attribute WHERE attrelid = prrelid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''
+                    AND (prattrs IS NULL OR attnum = ANY(prattrs::int2[]))
             ) streamed(columns, own_types) WHERE prpubid = {publication}"
         );
         let rows = db.query(&sql).await?;
@@ -137,15 +129,14 @@ impl Current {
             _ => return Some(Difference::Key),
         }
         let loaded = structures.0.get(&self.membership)?;
+        if loaded.columns != self.structure.columns {
+            return Some(Difference::Columns);
+        }
         // New labels and partitions change no loaded row.
         if !loaded.labels.is_subset(&self.structure.labels) {
             return Some(Difference::Labels);
         }
-        if !loaded.partitions.is_subset(&self.structure.partitions) {
-            return Some(Difference::Partitions);
-        }
-        // This comes last, because a harmless new column must hide no other difference.
-        (loaded.columns != self.structure.columns).then_some(Difference::Columns(loaded.columns))
+        (!loaded.partitions.is_subset(&self.structure.partitions)).then_some(Difference::Partitions)
     }
 
     pub(super) fn note_load(self, keys: &mut Keys, structures: &mut Structures) {

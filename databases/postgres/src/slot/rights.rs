@@ -161,7 +161,7 @@ impl Rights {
         Subject { oid, name, chosen }
     }
 
-    pub(super) fn columns(&self, oid: u32, name: &Name) -> &Columns {
+    fn columns(&self, oid: u32, name: &Name) -> &Columns {
         if let Some(chosen) = self.chosen(oid, name) {
             return &chosen.columns;
         }

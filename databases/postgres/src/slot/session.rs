@@ -23,7 +23,6 @@ use super::event::SlotEvent;
 use super::load::{Load, Request};
 use super::monitor::{Metrics, SlotMonitor};
 use super::outbox::{Batch, Outbox};
-use super::outdated::Outdated;
 use super::reader::Reader;
 use super::record::Order;
 use super::retention::{after_freeing, free_log, warn_near_limit};
@@ -77,7 +76,6 @@ pub(super) struct Session {
     has_state: bool,
     load: Load,
     reader: Reader,
-    outdated: Outdated,
     page_rows: usize,
     metrics: watch::Sender<Metrics>,
     stopped_at: Arc<Mutex<Option<Described>>>,
@@ -108,6 +106,7 @@ impl Session {
         let state = after_freeing(&mut db, &name).await?;
         let (slot, publication) = state.require_complete(&name)?;
         warn_near_limit(&state, &name);
+        state.warn_of_differences(&name);
         state.require_permission()?;
         if let Some(process) = slot.process {
             return Err(in_use(&name, process));
@@ -128,7 +127,7 @@ impl Session {
         let (stream, process, state) = start(&plan, &mut db, &name, has_state).await?;
         let position = state.require_complete(&name)?.0.confirmed;
         let heard = Freshness::now().with_stale_after(plan.stale_after);
-        let mut session = Self {
+        Ok(Self {
             db,
             stream,
             name,
@@ -143,14 +142,12 @@ impl Session {
             has_state,
             load: Load::new(position),
             reader: Reader::default(),
-            outdated: Outdated::default(),
             page_rows: options.page_rows,
             metrics: watch::Sender::new(Metrics {
                 retained_bytes: slot.retained_bytes,
                 load: None,
                 heard,
                 standby_wait: None,
-                needed_loads: Vec::new(),
             }),
             stopped_at: options.stopped_at,
             request: None,
@@ -161,9 +158,7 @@ impl Session {
             confirmed,
             reported: position,
             present: Some(number(&present)?),
-        };
-        session.check_loads().await?;
-        Ok(session)
+        })
     }
 
     pub(super) fn monitor(&self) -> SlotMonitor {
@@ -240,6 +235,7 @@ impl Session {
         let state = State::read(&mut self.db, &self.name).await?;
         let (slot, publication) = state.require_complete(&self.name)?;
         warn_near_limit(&state, &self.name);
+        state.warn_of_differences(&self.name);
         require_same_kind(&state, self.has_state)?;
         state.require_permission()?;
         if slot.process != Some(self.process) {
@@ -253,7 +249,7 @@ impl Session {
         self.rights.expire(publication);
         self.state = state;
         self.is_state_current = true;
-        self.check_loads().await
+        Ok(())
     }
 
     async fn check(&mut self) -> Result<(), Error> {

@@ -17,6 +17,7 @@ use crate::catalog::rights::{MAY_LOG_IN, login_refusal};
 use crate::catalog::{PREAMBLE, PREFIX};
 use crate::connection::wire::Connection;
 use crate::error::{Error, Obstacle};
+use crate::warning::warn_once_per;
 
 /// These surround the name of a slot in that of its publication. Earlier releases drop what starts with `kvwatch_`.
 const BEFORE: &str = "slot_";
@@ -394,6 +395,25 @@ impl State {
             "a load keeps its place in messages, which the role may not write",
             format!("run `{grant}`"),
         )))
+    }
+
+    /// Returns a warning for each table that differs from its load, with the position of that load's order.
+    pub(super) fn differences(&self, name: &SlotName) -> impl Iterator<Item = (u64, String)> {
+        self.members().iter().filter_map(move |member| {
+            let publication = self.publication.as_ref()?;
+            let difference = publication.differences.get(&member.oid)?;
+            let order = publication
+                .record()
+                .and_then(|record| record.ordered_at(member.oid));
+            Some((order.unwrap_or(0), difference.advice(&member.name(), name)))
+        })
+    }
+
+    /// Warns once per table and load.
+    pub(super) fn warn_of_differences(&self, name: &SlotName) {
+        for (order, warning) in self.differences(name) {
+            warn_once_per(order, &warning);
+        }
     }
 
     /// Returns the slot and its publication if they have every change, and may be consumed.

@@ -2,13 +2,11 @@
 //!
 //! A publication is older than its slot, and outlasts it. In between, it is only altered.
 
-use super::outdated::Outdated;
 use super::record::{BEGIN, Order, Record};
 use super::retention::after_freeing;
 use super::standby;
 use super::state::{Publication, SlotName, State, in_use};
 use crate::catalog::PREAMBLE;
-use crate::catalog::choice::Columns;
 use crate::catalog::table::describe_for_slot;
 use crate::connection::open::connect;
 use crate::connection::wire::Connection;
@@ -36,8 +34,6 @@ pub struct SlotReport {
     pub allowed_bytes: Option<u64>,
     /// Problems that fail no consumer, with their remedies, such as a missing standby, or a table that has changed since its load.
     pub warnings: Vec<String>,
-    /// Whether a copy may be wrong until a table is loaded again. The warnings name each such table.
-    pub needs_load: bool,
 }
 
 pub(crate) async fn list(plan: Plan) -> Result<Vec<SlotReport>, Error> {
@@ -47,11 +43,7 @@ pub(crate) async fn list(plan: Plan) -> Result<Vec<SlotReport>, Error> {
         let state = State::read(&mut db, &name).await?;
         let members = state.members().iter();
         let mut warnings = standby::warnings(&mut db, &name).await?;
-        let loads = Outdated::default()
-            .find(&mut db, &state, &name, |_| &Columns::All)
-            .await?;
-        let needs_load = !loads.is_empty();
-        warnings.extend(loads.into_iter().map(|load| load.advice));
+        warnings.extend(state.differences(&name).map(|(_, warning)| warning));
         reports.push(SlotReport {
             name: name.to_string(),
             tables: members.map(|member| member.name().in_keys()).collect(),
@@ -59,7 +51,6 @@ pub(crate) async fn list(plan: Plan) -> Result<Vec<SlotReport>, Error> {
             is_limited: state.allowed_bytes.is_some(),
             allowed_bytes: state.allowed_bytes,
             warnings,
-            needs_load,
             is_consumed: state
                 .slot
                 .as_ref()

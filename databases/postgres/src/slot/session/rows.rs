@@ -16,26 +16,9 @@ use crate::slot::load::Request;
 use crate::slot::monitor::LoadProgress;
 use crate::slot::reader::{Found, Job, estimate_rows};
 use crate::slot::record::Order;
-use crate::slot::state::Member;
-use crate::warning::{warn_once, warn_once_per};
+use crate::warning::warn_once;
 
 impl Session {
-    /// Tells the monitor which tables need a load, and warns once per table and load.
-    pub(super) async fn check_loads(&mut self) -> Result<(), Error> {
-        let chosen = |member: &Member| self.rights.columns(member.oid, &member.name());
-        let loads = self
-            .outdated
-            .find(&mut self.db, &self.state, &self.name, chosen)
-            .await?;
-        for load in &loads {
-            warn_once_per(load.order, &load.advice);
-        }
-        let advice = loads.into_iter().map(|load| load.advice).collect();
-        self.metrics
-            .send_modify(|metrics| metrics.needed_loads = advice);
-        Ok(())
-    }
-
     /// Keeps a request for the end of its transaction, unless it is left over or forged.
     pub(super) async fn note_request(
         &mut self,
@@ -90,7 +73,7 @@ impl Session {
         let next = cursor.clone().advance(&self.tables()).map(|_| cursor);
         if next.is_none() {
             self.metrics.send_modify(|metrics| metrics.load = None);
-            // This notices a migration during the load, before `--once` ends.
+            // This warns of a migration during the load, before `--once` ends.
             self.read_state().await?;
             self.outbox.push(SlotEvent::Ready { commit }, 0);
         }
