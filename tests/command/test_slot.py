@@ -346,6 +346,19 @@ class UpkeepTest(SlotTest):
         self.execute("INSERT INTO events VALUES(1)")
         self.assertEqual(summary(self.drain()), ["put events/1"])
 
+    def test_killed_install_hides_no_gap(self):
+        self.install()
+        self.execute("DROP TABLE events; CREATE TABLE events(id integer PRIMARY KEY); INSERT INTO events VALUES(1)")
+        with psycopg.connect(self.url) as writer:
+            writer.execute("SELECT pg_current_xact_id()")
+            install = self.start(KVWATCH, "install", self.url, "--slot=mail", "--table=events")
+            install.says("waits for the open write transactions")
+            install.kill()
+        self.assertRegex(self.install(status=1), "missed changes.*table events.*repaired")
+        self.assertRegex("".join(install.messages), "missed changes.*table events")
+        self.install()
+        self.assertEqual(self.drain(), [])
+
     def test_install_names_each_table_that_is_gone(self):
         self.execute("CREATE TABLE a(id integer PRIMARY KEY); CREATE TABLE b(id integer PRIMARY KEY)")
         for nth, flags in enumerate([[], ["--state"]]):

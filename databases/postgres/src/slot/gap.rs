@@ -7,15 +7,10 @@ use super::state::{NO_RECORD, SlotName, State, missed};
 use crate::catalog::table::Table;
 use crate::error::Error;
 
-/// Fails if the slot had a gap `earlier`, unless a load makes up for it and every table is back.
-pub(super) fn report(
-    name: &SlotName,
-    earlier: &State,
-    new_tables: &[Table],
-    orders_load: bool,
-) -> Result<(), Error> {
+/// Describes each reason why the slot may lack changes.
+pub(super) fn causes(earlier: &State) -> Vec<String> {
     let Some(publication) = &earlier.publication else {
-        return Ok(());
+        return Vec::new();
     };
     let mut causes = Vec::from_iter(publication.gap());
     if earlier.slot.is_none() && publication.had_slot() {
@@ -26,6 +21,27 @@ pub(super) fn report(
             "{NO_RECORD}. It has lost any changes from while it had no publication. If it had a state, --state must be given again"
         ));
     }
+    causes
+}
+
+/// Names a gap before its repair begins, because an `install` that is killed never gets to [`report`].
+pub(super) fn announce(name: &SlotName, earlier: &State) {
+    for cause in causes(earlier) {
+        tracing::warn!("slot {name} may have missed changes, because {cause}");
+    }
+}
+
+/// Fails if the slot had a gap `earlier`, unless a load makes up for it and every table is back.
+pub(super) fn report(
+    name: &SlotName,
+    earlier: &State,
+    new_tables: &[Table],
+    orders_load: bool,
+) -> Result<(), Error> {
+    let Some(publication) = &earlier.publication else {
+        return Ok(());
+    };
+    let causes = causes(earlier);
     let mut gone = publication.lost_tables();
     gone.retain(|lost| {
         let is_member = publication

@@ -88,6 +88,7 @@ pub(super) async fn install(plan: Plan, name: SlotName, wishes: Wishes) -> Resul
     if installer.orders_load {
         installer.require_loadable().await?;
     }
+    gap::announce(&installer.name, &installer.earlier);
     if installer.earlier.slot.is_none() {
         installer.create(&plan, &wishes).await?;
     } else {
@@ -95,6 +96,9 @@ pub(super) async fn install(plan: Plan, name: SlotName, wishes: Wishes) -> Resul
         if !plan.tables.is_empty() {
             // The slot lacks the earlier changes of open transactions to new tables. An interrupted `install` may have added them.
             explain_wait(wait_for_writers(&mut installer.db)).await?;
+        }
+        if !installer.orders_load && !gap::causes(&installer.earlier).is_empty() {
+            installer.record(None).await?;
         }
     }
     if installer.orders_load {
@@ -269,7 +273,6 @@ impl Installer {
         created?;
         let earlier = self.earlier.publication.as_ref();
         if let Err(Obstacle { cause, remedy }) = stream {
-            warn_of_gap(&self.name, earlier.and_then(Publication::gap));
             return Err(Error::NoSlot(Obstacle::new(
                 format!(
                     "only the publication of slot {} is installed, and {cause}",
@@ -332,7 +335,8 @@ impl Installer {
             return self.record(self.orders_load.then_some(Order::Owed)).await;
         }
         // The order of a load brings its own record. Until then, a gap stays, and keeps the load due.
-        if self.orders_load {
+        // Without a load, a gap stays until the wait for writers is over, so that the retry of a killed `install` reports it.
+        if self.orders_load || !gap::causes(&self.earlier).is_empty() {
             Ok(())
         } else {
             self.record(None).await
