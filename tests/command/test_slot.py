@@ -415,6 +415,15 @@ class UpkeepTest(SlotTest):
         self.execute(f"INSERT INTO events VALUES(2); {remedy}")
         self.assertEqual(summary(self.drain()), ["put events/2"])
 
+    def test_an_installed_heir_is_delivered(self):
+        self.install()
+        self.execute("CREATE TABLE heir(PRIMARY KEY(id)) INHERITS(events)")
+        [table] = re.findall(r"`kvwatch install URL --slot mail --table (\S+)`", self.refusal())
+        self.install(table)
+        self.execute("INSERT INTO events VALUES(1); INSERT INTO heir VALUES(2)")
+        self.assertEqual(summary(self.drain()), ["put events/1", "put heir/2"])
+        self.kvwatch("status", self.url, "--slot=mail")
+
     def test_status_shows_a_slot_without_its_publication(self):
         self.install()
         self.execute("DROP PUBLICATION slot_mail_kvwatch")

@@ -9,7 +9,7 @@ use std::fmt;
 use postgres_protocol::escape::escape_literal;
 use serde::Deserialize;
 
-use super::loaded::Difference;
+use super::loaded::{Difference, for_shell};
 use super::record::{Order, Record};
 use crate::catalog::name::{Name, PUBLIC};
 use crate::catalog::obstacles::IS_SYNCHRONOUS;
@@ -134,7 +134,7 @@ pub(super) struct Member {
     pub(super) partitions: Vec<u32>,
     /// A partition whose changes are not logged, or lack their key.
     unfit_partition: Option<String>,
-    /// A table that inherits from it. Queries show that table's rows, but the slot lacks their changes.
+    /// A table outside the publication that inherits from it. Queries show that table's rows, but the slot lacks their changes.
     heir: Option<String>,
 }
 
@@ -275,7 +275,8 @@ impl State {
                     'members', ARRAY(SELECT json_build_object(
                         'membership', r.oid::int8, 'oid', c.oid::int8, 'schema', nspname, 'table', relname,
                         'heir', (SELECT min(heir.oid::regclass::text) FROM pg_inherits JOIN pg_class heir ON heir.oid = inhrelid
-                            WHERE inhparent = c.oid AND c.relkind = 'r' AND heir.relpersistence <> 't'),
+                            WHERE inhparent = c.oid AND c.relkind = 'r' AND heir.relpersistence <> 't'
+                                AND heir.oid NOT IN (SELECT prrelid FROM pg_publication_rel WHERE prpubid = p.oid)),
                         'partitions', partitions, 'unfit_partition', (SELECT min(oid::regclass::text) FROM pg_class
                             WHERE oid = ANY(partitions::oid[]) AND relkind <> 'p' AND (relpersistence <> 'p' OR relreplident = 'i'
                                 AND NOT EXISTS(SELECT FROM pg_index WHERE indrelid = pg_class.oid AND indisreplident AND indisprimary))))
@@ -455,11 +456,12 @@ impl State {
         for member in &publication.members {
             if let Some(heir) = &member.heir {
                 let parent = member.name();
+                let table = for_shell(&Name::parse(heir, PUBLIC).map_err(|_| Error::malformed())?);
                 return Err(missed(
                     name,
                     format!(
-                        "table {heir} inherits from {parent}, and the slot lacks its changes. Run `ALTER TABLE {heir} NO INHERIT \
-                         {parent}`, or use partitions instead"
+                        "table {heir} inherits from {parent}, and the slot lacks its changes. Run `kvwatch install URL --slot {name} \
+                         --table {table}` to get its later changes, run `ALTER TABLE {heir} NO INHERIT {parent}`, or use partitions instead"
                     ),
                 ));
             }
