@@ -25,7 +25,8 @@ class RenamedTest(SlotTest):
         self.execute(f"{RENAME}; {CREATE}; {WRITE}")
         self.install()
         old = ("old/1", {"id": 1, "body": "ada"})
-        self.assertEqual(self.rows(COLUMNS), [old, old, ("events/2", {"id": 2, "body": "bob"})])
+        self.assertRegex(self.refusal(COLUMNS), "old.*installed as events.*its own --columns")
+        self.assertEqual(self.rows(COLUMNS, "--columns=old=body"), [old, old, ("events/2", {"id": 2, "body": "bob"})])
         self.execute(WRITE)
         self.assertEqual(self.rows(COLUMNS, "--columns=old=secret"), [("old/1", {"id": 1, "secret": "hidden"})])
 
@@ -36,6 +37,16 @@ class RenamedTest(SlotTest):
         # The catalog no longer tells that `id` was the primary key.
         self.assertIn("choose it too", self.refusal(COLUMNS))
         self.assertEqual(self.rows(f"{COLUMNS},id"), [("old/1", {"id": 1, "body": "ada"})])
+
+    def test_reused_name_loses_no_value(self):
+        self.install()
+        self.execute(RENAME)
+        self.install("old")
+        self.execute("CREATE TABLE events(id integer PRIMARY KEY, body text)")
+        self.install()
+        self.execute("UPDATE old SET secret = 'new'")
+        self.assertIn("its own --columns", self.refusal(COLUMNS))
+        self.assertEqual(self.rows(COLUMNS, "--columns=old=body,secret"), [("old/1", {"id": 1, "body": "ada", "secret": "new"})])
 
     def test_plain_rename_keeps_all_columns(self):
         self.install()

@@ -57,6 +57,9 @@ impl Rights {
             keyless: publication.keyless(),
             installed_names: installed_names(publication),
         };
+        for (oid, name) in &rights.members {
+            rights.require_own_list(*oid, name)?;
+        }
         let subjects = rights.member_subjects();
         for (access, subject) in Access::read(db, &subjects, slot)
             .await?
@@ -107,6 +110,7 @@ impl Rights {
         oid: u32,
         name: &Name,
     ) -> Result<Grant<'_>, Error> {
+        self.require_own_list(oid, name)?;
         self.tables.insert(oid, name.clone());
         if !self.current.contains_key(&oid) {
             let mut wanted = BTreeMap::new();
@@ -165,20 +169,45 @@ impl Rights {
         if let Some(chosen) = self.chosen(oid, name) {
             return &chosen.columns;
         }
-        // A migration may rename `users` to `users_old`, and create it anew. The list for `users` was meant for both.
-        let was_called =
-            |chosen: &&ChosenTable| self.installed_names.contains(&(oid, chosen.name.clone()));
-        let Some(successor) = self.chosen.iter().find(was_called) else {
+        // A table that has left the slot cannot get a list of its own, and its waiting changes must not show hidden columns.
+        let Some(successor) = self.successor(oid) else {
             return &Columns::All;
         };
-        if successor.columns != Columns::All {
-            warn_once(&format!(
-                "table {name} was installed as {}, so it shows only the columns that are chosen for that name: give it its own \
-                 --columns, or remove it from the slot",
-                successor.name
-            ));
-        }
+        warn_once(&format!(
+            "table {name} was installed as {} and has left the slot, so its changes show only the columns that are chosen for \
+             that name",
+            successor.name
+        ));
         &successor.columns
+    }
+
+    /// Finds a list of columns for a name under which this table was installed.
+    fn successor(&self, oid: u32) -> Option<&ChosenTable> {
+        self.chosen.iter().find(|chosen| {
+            chosen.columns != Columns::All
+                && self.installed_names.contains(&(oid, chosen.name.clone()))
+        })
+    }
+
+    /// Refuses a table of the slot if only its former name has a list of columns.
+    ///
+    /// After `users` became `users_old`, the list for `users` may be meant for both tables, or only for the new one. A guess
+    /// would either show hidden columns or lose values.
+    fn require_own_list(&self, oid: u32, name: &Name) -> Result<(), Error> {
+        if !self.members.contains_key(&oid) || self.chosen(oid, name).is_some() {
+            return Ok(());
+        }
+        let Some(successor) = self.successor(oid) else {
+            return Ok(());
+        };
+        Err(Error::Table {
+            table: name.to_string(),
+            reason: format!(
+                "it was installed as {}, and would show the columns that are hidden there: give it its own --columns, or remove \
+                 it from the slot",
+                successor.name
+            ),
+        })
     }
 
     fn chosen(&self, oid: u32, name: &Name) -> Option<&ChosenTable> {
