@@ -1,5 +1,6 @@
 """`--columns` after a migration that renames a table, and creates it anew."""
 
+import json
 import subprocess
 
 from processes import KVWATCH
@@ -37,6 +38,15 @@ class RenamedTest(SlotTest):
         # The catalog no longer tells that `id` was the primary key.
         self.assertIn("choose it too", self.refusal(COLUMNS))
         self.assertEqual(self.rows(f"{COLUMNS},id"), [("old/1", {"id": 1, "body": "ada"})])
+
+    def test_remove_keeps_names_of_an_older_record(self):
+        self.install()
+        record = {field: value for field, value in self.record().items() if field not in ("oids", "had_slot")}
+        self.execute(f"COMMENT ON PUBLICATION slot_mail_kvwatch IS '{json.dumps(record)}'")
+        self.execute(f"{RENAME}; {CREATE}; {WRITE}")
+        self.kvwatch("remove", self.url, "--slot=mail", "--table=old")
+        self.install()
+        self.assertEqual(self.rows(COLUMNS), [("old/1", {"id": 1, "body": "ada"})])
 
     def test_reused_name_loses_no_value(self):
         self.install()

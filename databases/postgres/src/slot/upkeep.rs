@@ -112,8 +112,12 @@ pub(super) async fn remove(plan: Plan, name: SlotName) -> Result<bool, Error> {
     if leaving.is_empty() {
         return Ok(false);
     }
+    db.execute(&format!("{BEGIN} {PREAMBLE} {LOCK_TIMEOUT}"))
+        .await?;
+    // The record of an earlier release lacks the oids, which tie the waiting changes of a leaving table to its former name.
+    Record::write(&mut db, &name.publication(), None).await?;
     db.execute(&format!(
-        "{BEGIN} {PREAMBLE} {LOCK_TIMEOUT} ALTER PUBLICATION {} DROP TABLE {leaving}",
+        "ALTER PUBLICATION {} DROP TABLE {leaving}",
         name.publication()
     ))
     .await?;
