@@ -56,6 +56,7 @@
 pub(crate) mod addresses;
 mod answers;
 mod audit;
+mod backlog;
 mod blocking;
 mod cache;
 mod connection;

@@ -10,6 +10,7 @@ import subprocess
 
 import httpx
 
+from link import Link
 from processes import KVWATCH, LIMIT, CommandTest, eventually, free_port
 
 
@@ -469,6 +470,33 @@ class EtcdTest(PositionTest):
             refused = self.start(KVWATCH, "tail", source, "--prefix", prefix, env=env)
             self.assertEqual((refused.wait(), refused.lines.qsize()), (1, 0))
             refused.says(remedy)
+
+    def slow_etcd(self):
+        """Returns a link to etcd, and a function that writes a backlog which needs 10 seconds on that link."""
+        port, etcdctl = self.etcd()
+        etcdctl("put", "app/first", "1")
+        link = Link(f"127.0.0.1:{port}")
+        self.addCleanup(link.stop)
+
+        def write_backlog():
+            for number in range(20):
+                etcdctl("put", f"app/{number}", input=b"v" * 100_000)
+            # An old etcd never reports this revision to a watch of the prefix.
+            etcdctl("put", "other", "1")
+            link.rate = 200_000
+
+        return link, write_backlog
+
+    def test_is_stale_while_a_backlog_arrives(self):
+        link, write_backlog = self.slow_etcd()
+        tail = self.tail(f"etcd://{link.address}", "--prefix", "app/", "--stale-after", "5s")
+        link.cut()
+        write_backlog()
+        link.mend()
+        tail.says("behind its store")
+        self.assertEqual(tail.lines.qsize(), 0)
+        self.assertEqual([tail.json("key")[0] for _ in range(20)], [f"app/{number}" for number in range(20)])
+        tail.says("(?s)behind its store.*live again")
 
     def test_follows_and_serves_a_real_etcd(self):
         port, etcdctl = self.etcd()

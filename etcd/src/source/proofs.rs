@@ -12,6 +12,7 @@ use std::time::Duration;
 use kvwatch::Revision;
 use kvwatch::source::{Behind, Freshness, Probes, Sink};
 
+use super::backlog::Backlog;
 use super::options::EtcdSource;
 use crate::keys::KeyRange;
 use crate::wire::etcdserverpb::WatchResponse;
@@ -78,12 +79,21 @@ impl Proofs {
     /// Gives the sink the newest proof, and marks it as live or behind.
     ///
     /// The watch must be open, and its events must be published.
-    pub(super) fn report(&mut self, sink: &mut Sink, options: &EtcdSource, answers_progress: bool) {
+    pub(super) fn report(
+        &mut self,
+        sink: &mut Sink,
+        options: &EtcdSource,
+        answers_progress: bool,
+        backlog: &Backlog,
+    ) {
         // Without progress responses or a fence, a quiet range gets no regular proofs, and would look stale. The
-        // source then reports no age, and is live while its watch is open.
+        // source then reports no age, and is live while its watch is open and has no backlog.
         let Some(cycle) = self.cycle(options, answers_progress) else {
             self.is_proven = false;
             sink.fresh(None);
+            if backlog.is_behind() {
+                return sink.behind(Behind);
+            }
             return sink.live();
         };
         if let Some(met) = self.unreported.take() {

@@ -30,6 +30,7 @@ use tonic::Status;
 use self::grpc_proxy::own_range;
 use super::answers::{from_etcd, is_compacted, is_final, is_too_large};
 use super::audit::Audits;
+use super::backlog::Backlog;
 use super::connection::Connection;
 use super::error::ConnectError;
 use super::freshness::{Observation, ProbeStart, Prober, StallBackoff};
@@ -76,6 +77,7 @@ pub(super) struct Session {
     watch: Option<OpenWatch>,
     /// The time since the watch last sent bytes.
     silence: Silence,
+    backlog: Backlog,
     /// Whether a response of a watch has exceeded `message_bytes`. Only then does the source ask etcd to split
     /// responses into fragments, because etcd's cost for that is quadratic in the number of events.
     needs_fragments: bool,
@@ -153,6 +155,7 @@ impl Session {
             window: Window::default(),
             watch: None,
             silence: Silence::new(),
+            backlog: Backlog::new(),
             needs_fragments: false,
             bulk: Bulk::default(),
             reads_previous: false,
@@ -364,6 +367,7 @@ impl Session {
             self.range.to_wire()
         };
         self.silence = Silence::new();
+        self.backlog = Backlog::new();
         let silence = self.silence.clone();
         let opened = connection.open(range, start, prev_kv, self.needs_fragments, silence);
         self.watch = Some(opened.await?);
@@ -415,6 +419,7 @@ impl Session {
             // Probes come first, so that a watch that never pauses cannot starve them.
             (probe, revision) = self.prober.next(connection, cursor) => Wakeup::Probed(probe, revision),
             response = watch.receive() => Wakeup::Received(response),
+            () = self.backlog.changed(&self.silence) => return Ok(()),
             wanted = wanted, if can_ask => {
                 wanted.map_err(StepError::Engine)?;
                 Wakeup::Wanted
@@ -504,6 +509,8 @@ impl Session {
         self.bulk
             .note_events(&response.events, self.machine.cursor());
         let received = self.machine.received(response);
+        let distance = self.machine.distance(self.machine.cursor());
+        self.backlog.note_response(distance == 0);
         self.must_reopen = self.reads_previous != self.should_read_previous();
         received.map_err(|reason| cancelled(&reason))
     }
@@ -542,7 +549,8 @@ impl Session {
         let abilities = self.connection.as_ref().map(|member| member.abilities);
         let answers_progress = abilities.unwrap_or_default().answers_progress;
         self.proofs.reach(self.machine.cursor());
-        self.proofs.report(sink, &self.options, answers_progress);
+        self.proofs
+            .report(sink, &self.options, answers_progress, &self.backlog);
     }
 
     /// Records a failure, and moves on to the next member. Returns etcd's reason if a retry cannot succeed.
