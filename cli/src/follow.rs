@@ -332,6 +332,10 @@ impl Follower<'_> {
         {
             return Ok(step);
         }
+        // On a slow link, one message of the backlog can take longer than `QUIET`.
+        if origin.kind.waits_while_behind && self.handle.source.status().is_behind() {
+            self.advanced = Instant::now();
+        }
         if self.advanced.elapsed() >= QUIET && watcher.is_empty() && !watcher.is_behind() {
             let status = self.handle.source.status();
             match self.machine.silent(origin.hub.revision(), status.error()) {

@@ -498,6 +498,14 @@ class EtcdTest(PositionTest):
         self.assertEqual([tail.json("key")[0] for _ in range(20)], [f"app/{number}" for number in range(20)])
         tail.says("(?s)behind its store.*live again")
 
+    def test_once_waits_for_a_slow_backlog(self):
+        link, write_backlog = self.slow_etcd()
+        line = [KVWATCH, "tail", f"etcd://{link.address}", "--prefix", "app/", "--once", "--position", self.directory / "position"]
+        subprocess.run(line, check=True, capture_output=True, timeout=LIMIT)
+        write_backlog()
+        printed = subprocess.run(line, check=True, capture_output=True, timeout=LIMIT).stdout
+        self.assertEqual(printed.count(b'"type":"put"'), 20)
+
     def test_follows_and_serves_a_real_etcd(self):
         port, etcdctl = self.etcd()
         etcdctl("put", "app/a", "1")

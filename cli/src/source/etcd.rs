@@ -25,6 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 
 const ETCD: Kind = Kind {
     is_remote: true,
+    waits_while_behind: true,
     why_removed: "etcd has compacted them, or the output was too slow",
     why_diverged: "etcd has compacted them, or was restored or replaced",
     why_no_resume: None,

@@ -15,6 +15,7 @@ use crate::terminal::quote;
 
 const HTTP: Kind = Kind {
     is_remote: true,
+    waits_while_behind: false,
     why_removed: "the server does not have them, or the output was too slow",
     why_diverged: "the server has restarted, the grant does not reach back that far, or its source was restored or replaced",
     why_no_resume: None,

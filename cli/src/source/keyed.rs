@@ -24,6 +24,7 @@ const TOO_MANY_CONNECTIONS: &str = "53300";
 
 const KEYED: Kind = Kind {
     is_remote: false,
+    waits_while_behind: false,
     why_removed: "an outage, a migration or a TRUNCATE made the source read its tables again, or the output was too slow",
     why_diverged: "--where, --key and --columns begin a new history at each start and after each restore",
     why_no_resume: Some("--where, --key and --columns begin a new history at each start"),

@@ -27,6 +27,8 @@ const GRACE: Duration = Duration::from_millis(250);
 pub(crate) struct Kind {
     /// Whether the hub has only recent changes, and the store can send older ones again.
     pub(crate) is_remote: bool,
+    /// Whether `--once` waits for a source that is behind. Such a source must report a stall as a failure.
+    pub(crate) waits_while_behind: bool,
     /// The possible causes of changes that the source cannot deliver. The hub does not tell them apart.
     pub(crate) why_removed: &'static str,
     /// The possible causes of a position that is no part of the store's history.

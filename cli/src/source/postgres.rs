@@ -21,6 +21,7 @@ const KEEPS_NO_CHANGES: &str =
 
 const POSTGRES: Kind = Kind {
     is_remote: false,
+    waits_while_behind: false,
     why_removed: "the connection broke, the schema changed, a table was truncated, or the output was too slow",
     why_diverged: KEEPS_NO_CHANGES,
     why_no_resume: Some(KEEPS_NO_CHANGES),

@@ -18,6 +18,7 @@ const MAX_SIZE: usize = 1 << 30;
 
 const LOG: Kind = Kind {
     is_remote: false,
+    waits_while_behind: false,
     why_removed: "the schema or the triggers changed, or the changes exceeded the limits of the log",
     why_diverged: "the database was restored or replaced, or its log was removed",
     why_no_resume: None,
