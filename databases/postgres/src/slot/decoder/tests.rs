@@ -17,7 +17,7 @@ fn access(names: &str) -> Access {
         json!({
             "name": name, "number": number, "is_readable": *name != "secret", "is_generated": *name == "generated",
             "is_settled": matches!(*name, "id" | "body" | "unlisted"), "is_published": *name != "unlisted",
-            "may_have_moved": false, "in_key": (*name == "id").then_some(1),
+            "is_granted": *name != "secret", "may_have_moved": false, "in_key": (*name == "id").then_some(1),
         })
     }));
     let dropped = Vec::from_iter(dropped.iter().map(|(number, _)| *number));
