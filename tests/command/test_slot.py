@@ -423,6 +423,9 @@ class UpkeepTest(SlotTest):
         self.execute("INSERT INTO events VALUES(1); INSERT INTO heir VALUES(2)")
         self.assertEqual(summary(self.drain()), ["put events/1", "put heir/2"])
         self.kvwatch("status", self.url, "--slot=mail")
+        self.kvwatch("remove", self.url, "--slot=mail", "--table=events")
+        self.execute("INSERT INTO heir VALUES(3)")
+        self.assertEqual(summary(self.drain()), ["put heir/3"])
 
     def test_status_shows_a_slot_without_its_publication(self):
         self.install()

@@ -108,7 +108,9 @@ pub(super) async fn remove(plan: Plan, name: SlotName) -> Result<bool, Error> {
     let leaving = publication.members.extract_if(.., |member| {
         chosen.iter().any(|choice| choice.name == member.name())
     });
-    let leaving = Vec::from_iter(leaving.map(|member| member.name().sql())).join(", ");
+    // Without `ONLY`, the tables that inherit from a leaving table would leave too.
+    let leaving = leaving.map(|member| format!("ONLY {}", member.name().sql()));
+    let leaving = Vec::from_iter(leaving).join(", ");
     if leaving.is_empty() {
         return Ok(false);
     }
