@@ -57,7 +57,8 @@ struct Proxied {
 
 impl Proxied {
     async fn start() -> Self {
-        let cluster = Cluster::start(1);
+        // On a busy machine, a short-lived token expires before its watch opens, and these sources make no stall checks.
+        let cluster = Cluster::start_with(&[&["--auth-token-ttl=3600"]]);
         let endpoint = cluster.endpoints().remove(0);
         // A proxy that starts before etcd fails its first calls.
         let _it_listens = Client::connect(address(&endpoint)).await;
@@ -335,7 +336,6 @@ async fn roles_need_only_their_own_keys() {
     }
     let of_prefix = follow(|| etcd.source().user("prefix", "secret")).await;
     let of_key = follow(|| etcd.source().key("k/a").user("key", "secret")).await;
-    // Tokens of this cluster expire within a second, which a busy machine may exceed.
     eventually("root writes", || {
         let put = etcdctl.output(&["--user=root:secret", "put", "k/a", "1"]);
         put.status.success()
