@@ -105,9 +105,14 @@ fn check_sample(cluster: &Cluster, directory: &Directory, name: &str) {
     let expected = parse(&directory.read("expected.json"))[name].take();
     let url = cluster.url();
     cluster.sql(&directory.read(name));
+    // This sample's publication hides a column with a list, so a follower must hide it too.
+    let columns = match name {
+        "installed.sql" => " --columns public.users=id,name",
+        _ => "",
+    };
     let mut tail = follow(
         directory,
-        &format!("DATABASE_URL={url} tail env:DATABASE_URL --state"),
+        &format!("DATABASE_URL={url} tail env:DATABASE_URL --state{columns}"),
     );
     check_lines(&mut tail, &expected["lines"], 4, || {
         eventually(|| (count(cluster, "pg_replication_slots") == expected["slots"]).then_some(()));
