@@ -8,13 +8,13 @@ use crate::engine::sender::WaitPolicy;
 use crate::error::{Entries, PublishError};
 use crate::sync::trace::emit;
 
-/// Changes that are copied from borrowed keys and values, and then published together. Returned by [`Publisher::draft`].
+/// Collects changes from borrowed keys and values, and publishes them together. Returned by [`Publisher::draft`].
 ///
-/// Call [`at`](Self::at) with the store's revision before each transaction. Without it, the changes form one transaction
-/// under the next revision, and an empty draft takes none: a store that counts its commits would get ahead.
+/// If your store numbers its commits, call [`at`](Self::at) with the store's revision before each transaction, even
+/// before a transaction without changes. One draft can hold many such transactions.
 ///
-/// Keys and values of up to 512 bytes go into one buffer, and longer ones take one allocation each. The next draft
-/// reuses that buffer, up to 256 changes or 256 KiB.
+/// Without `at`, all changes form one transaction, and the engine gives it the next revision. An empty draft then
+/// uses no revision, so a store that counts its empty commits would get ahead of the engine.
 ///
 /// ```
 /// # use kvwatch_core::Builder;
@@ -31,9 +31,37 @@ use crate::sync::trace::emit;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// **End each transaction with [`publish`](Self::publish) or [`rollback`](Self::rollback).** Dropping a draft discards its unpublished changes, and logs a warning.
-/// The store may have committed them, so the write is in doubt, as after [a dropped permit](super::Permit#a-dropped-permit).
-/// A leaked draft reports nothing.
+/// # Ending a transaction
+///
+/// **End each transaction with [`publish`](Self::publish) or [`rollback`](Self::rollback).**
+///
+/// | the store | do this |
+/// | --- | --- |
+/// | has committed | call `publish` |
+/// | has rolled back | call `rollback` |
+/// | may or may not have committed | drop the draft, read the store's last revision, and pass it to [`Publisher::lost`] |
+///
+/// Dropping a draft discards its unpublished changes, and logs a warning. The store may have committed those changes,
+/// so the write is *in doubt*, as after [a dropped permit](super::Permit#a-dropped-permit). If you leak a draft
+/// instead, as with `mem::forget`, its changes are lost without a warning, and the write does not count as in doubt.
+///
+/// Suppose that revision 6 is published, and you have dropped a draft with revision 7:
+///
+/// - If the store has 7, call `lost(7)`. Watchers get a lag.
+/// - If the store is still at 6, call `lost(6)`, or publish the store's next commit as 7. Watchers get no lag.
+///
+/// **Publishing 7, even empty, tells the engine that the dropped attempt was not committed.** If the store did commit
+/// that attempt, watchers miss its changes without a lag.
+///
+/// Until you make one of these calls, a publish that starts above 7 gives watchers a lag. A publish that skips a
+/// dropped revision between two of its own revisions fails with [`PassedOver`](crate::PublishErrorKind::PassedOver).
+/// Calling `rollback(7)` on a later draft changes neither outcome, because it removes only that draft's own
+/// transaction.
+///
+/// # Memory
+///
+/// The draft copies each key and value. Keys and values of up to 512 bytes go into one buffer, and longer ones take
+/// one allocation each. The next draft reuses the buffer, unless it has grown beyond 256 changes or 256 KiB.
 #[must_use = "a draft publishes nothing until you call `publish`"]
 pub struct Draft<'a> {
     publisher: &'a mut Publisher,
@@ -120,8 +148,10 @@ impl Draft<'_> {
         self
     }
 
-    /// Takes back the transaction with this revision, because the store has rolled it back. `None` names the
-    /// transaction that began without [`at`](Self::at). Returns whether the draft had that transaction.
+    /// Removes a transaction from the draft, because the store has rolled it back. Returns whether the draft had that
+    /// transaction.
+    ///
+    /// Pass the revision that you gave to [`at`](Self::at), or `None` for a transaction that began without `at`.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Selector};
@@ -137,19 +167,33 @@ impl Draft<'_> {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
-    /// All other transactions stay, so you may repeat the call, or make it before the failed transaction's `at`. The call
-    /// causes neither an event nor a lag.
+    /// Watchers get neither an event nor a lag from this call, and the draft keeps all other transactions. It is safe
+    /// to call `rollback(2)` twice, or from an error path that may run before `at(2)`.
     ///
-    /// To retry a named transaction, call `at` again. Otherwise a further change goes to the highest revision that this draft has named
-    /// since its last publish. If the store has used the revision up, as a failed Raft entry does, call `at` to publish it empty.
-    /// Either call must precede the `at` of any later transaction.
+    /// Call it only if you know that the store has not committed. If you cannot tell,
+    /// [drop the draft](Self#ending-a-transaction) instead.
     ///
-    /// If you cannot tell whether the store has committed, drop the draft instead, and then read the store's revision again.
-    /// Publishing a revision later, even empty, declares that the dropped attempt was not committed. A rollback declares nothing about
-    /// that attempt. Its revision still counts as refused, so skipping it causes a lag or the error `PassedOver`.
+    /// # After a rollback
     ///
-    /// The call moves all later changes, so take several transactions back from the newest to the oldest. It does nothing
-    /// after a refused publish, or in a draft whose revisions do not increase, which `publish` refuses.
+    /// Suppose that you have called `rollback(2)`:
+    ///
+    /// - To retry the transaction, call `at(2)` again, and add its changes.
+    /// - If the store has used up revision 2 anyway, as a failed Raft entry does, call `at(2)` and add nothing. The
+    ///   draft then publishes 2 as an empty transaction. Otherwise, a publish that starts at 3 would cause a lag for
+    ///   2, unless revisions are [sparse](crate::Builder::sparse_revisions).
+    ///
+    /// In both cases, call `at(2)` before `at(3)`, because the revisions of a draft must increase. If you add a
+    /// change without calling `at` again, the change goes to the highest unpublished revision that you have passed to
+    /// `at` or `rollback` since the draft's last publish.
+    ///
+    /// # Limits
+    ///
+    /// - Removing a transaction moves all later changes in memory. To remove several transactions quickly, begin with
+    ///   the newest.
+    /// - After a failed [`publish`](Self::publish), the call removes nothing, because the transactions have moved
+    ///   into the error.
+    /// - If the draft's revisions do not increase, as after `at(3)` and then `at(2)`, the call removes nothing, and
+    ///   `publish` fails.
     pub fn rollback(&mut self, revision: impl Into<Option<Revision>>) -> bool {
         if !self.is_ordered {
             return false;
@@ -178,8 +222,9 @@ impl Draft<'_> {
     /// Publishes the transactions, and returns the last published revision. The draft is then empty, and can take
     /// further changes. An empty draft publishes nothing, and uses no revision.
     ///
-    /// It waits for capacity like [`Publisher::publish`], unless you have [reserved](Publisher::try_reserve) some
-    /// and [aborted](super::Permit::abort) the permit.
+    /// It waits for capacity like [`Publisher::publish`]. To rule out that wait, call [`Publisher::try_reserve`]
+    /// before you start the draft, and [abort](super::Permit::abort) the permit. The capacity then stays free for the
+    /// draft.
     ///
     /// # Errors
     /// As [`Publisher::publish_transactions`]. Nothing is published, and the transactions move into the error.
