@@ -15,22 +15,44 @@ use crate::sync::unwind::catch_panic;
 ///
 /// These methods suspend the task instead of blocking the thread. They need no runtime.
 ///
-/// A task that holds its thread yields before it publishes: after every 128 events, and once per millisecond.
-/// Other tasks thus run between commits that block the thread. If they keep taking longer than a millisecond, the
-/// publisher runs for as long as they do, up to 128 events. [`poll_reserve`](Self::poll_reserve) never yields.
+/// A store should [reserve](Self::reserve_async), commit, and then publish through the [`Permit`]. If the commit
+/// awaits, use a [`Committer`](https://docs.rs/kvwatch/latest/kvwatch/struct.Committer.html).
 ///
-/// A task that waits between its publishes rarely yields. The engine recognizes it by the watchers that have run
-/// meanwhile, or, with the feature `tokio`, by its worker. In doubt it yields.
+/// ## Yielding
 ///
-/// A store should [reserve](Self::reserve_async), commit, and then publish through the [`Permit`]. If the commit awaits,
-/// use a [`Committer`](https://docs.rs/kvwatch/latest/kvwatch/struct.Committer.html).
+/// A task that commits and publishes in a loop may never have to wait, and would keep other tasks from running on its
+/// thread. To prevent that, the async methods that publish or reserve first yield to the executor if one of two
+/// limits is reached:
 ///
-/// A publish takes effect in the final poll of its future. Dropping the future earlier, as `select!` does, publishes nothing
-/// and drops the changes. If the engine numbers the revisions, watchers get a lag at once. An engine with a
-/// [`Replay`](crate::Replay) source ends with [`EndReason::Unpublished`] instead. If the store numbers them, it may
-/// retry. A publish that skips them reports them as [lost](Self::lost), and a shutdown ends the watchers with [`EndReason::Unpublished`].
+/// - The task has published 128 events, or made 128 calls, since this limit last made it yield. Watchers on the same
+///   thread can then keep up.
+/// - The task has run for a millisecond. Other tasks can then run between commits that block the thread.
+///
+/// The time limit grows if the other tasks are slow, so that they do not starve the publisher. For example, if they
+/// took 5 ms each of the last two times, the publishing task runs for 5 ms before it yields again. The limit of 128
+/// events still applies.
+///
+/// A task that awaits something else between its publishes already lets other tasks run, so it rarely yields here.
+/// The engine detects such a wait when the watchers that it has woken have run in the meantime. With the feature
+/// `tokio`, it also detects that the worker thread has moved on from the task. If the engine cannot tell, the task
+/// yields.
+///
+/// [`poll_reserve`](Self::poll_reserve) never yields.
+///
+/// ## Cancellation
+///
+/// A publish takes effect in the final poll of its future. Dropping the future earlier, as `select!` does, publishes
+/// nothing and drops the changes. The store has already committed them, so watchers must learn of the gap:
+///
+/// - With `publish_async` and `publish_transaction_async`, the engine assigns the revision, and watchers get a lag at
+///   once. An engine with a [`Replay`](crate::Replay) source ends with [`EndReason::Unpublished`] instead, because it
+///   no longer knows the next revision of the store's log.
+/// - With `publish_transactions_async` and `resync_async`, the store assigns the revisions, so you can publish them
+///   again. If a later publish skips them, it reports them as [lost](Self::lost). If the publisher shuts down first,
+///   watchers end with [`EndReason::Unpublished`].
 impl Publisher {
-    /// Waits for capacity for one message. Publishing through the [`Permit`] then does not wait.
+    /// Waits until the publisher's queue has capacity for one publish call. Publishing through the [`Permit`] then
+    /// does not wait.
     ///
     /// Cancel safe: neither a dropped future nor an unused permit uses capacity. A dropped future reports nothing to
     /// watchers, but [a dropped permit](Permit#a-dropped-permit) leaves its write in doubt.
@@ -113,8 +135,9 @@ impl Publisher {
 
     /// The async version of [`publish_transactions`](Self::publish_transactions).
     ///
-    /// If the future is dropped before it completes, nothing is published. The drop iterates over the
-    /// entries to record their revisions.
+    /// If the future is dropped before it completes, nothing is published. The drop iterates over `entries` to record
+    /// their revisions, so that watchers get [a lag or an end](Self#publishing-from-async-tasks) unless you publish
+    /// those revisions again.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -142,7 +165,8 @@ impl Publisher {
 
     /// The async version of [`resync`](Self::resync).
     ///
-    /// If the future is dropped before it completes, nothing is published and the changes are dropped.
+    /// If the future is dropped before it completes, nothing is published and the changes are dropped. Watchers get
+    /// [a lag or an end](Self#publishing-from-async-tasks) unless you publish `revision` again.
     ///
     /// # Errors
     /// As [`resync`](Self::resync). The error returns the changes.
