@@ -57,11 +57,14 @@ pub use permit::{Permit, ReserveError};
 ///
 /// # Backpressure
 ///
-/// Slow watchers never delay a publish. If the dispatcher falls behind, the bounded ingress fills up and
-/// the methods above wait for capacity. To avoid or limit that wait, call [`try_publish`](Self::try_publish) or
+/// Published changes wait in [the publisher's queue](crate::Builder::ingress_capacity) until they are *dispatched*:
+/// added to the history and to the queues of the matching watchers. Slow watchers never delay a publish. If
+/// dispatching falls behind, the publisher's queue fills up, and the methods above wait for capacity.
+///
+/// To avoid or limit that wait, call [`try_publish`](Self::try_publish) or
 /// [`publish_timeout`](Self::publish_timeout). For a transaction, call [`try_reserve`](Self::try_reserve) or
 /// [`reserve_timeout`](Self::reserve_timeout) first and publish through the [`Permit`]. The
-/// [lossy](Self::publish_lossy) variants drop the changes instead, and report a lag to every watcher.
+/// [lossy](Self::publish_lossy) variants drop the changes instead of waiting, and report a lag to every watcher.
 ///
 /// # Shutdown
 ///
@@ -70,8 +73,10 @@ pub use permit::{Permit, ReserveError};
 /// [`close`](Self::close) does the same and waits for it. Once the dispatcher has stopped,
 /// publishing fails with [`Closed`](crate::PublishErrorKind::Closed).
 ///
-/// Watchers end with [`EndReason::Unpublished`] instead if the store may have an unpublished commit: after a cancelled
-/// or refused publish of its own revision, or after [a dropped permit](Permit#a-dropped-permit) or draft.
+/// Watchers end with [`EndReason::Unpublished`] instead if the store may have a commit that was never published. This
+/// happens if a publish under the store's own revision was cancelled or failed, or if
+/// [a permit](Permit#a-dropped-permit) or a draft was dropped, and no later call has published that commit or
+/// reported it as lost.
 ///
 /// # Multiple writers
 ///

@@ -30,12 +30,17 @@ impl Publisher {
         self.hub().wait_for(self.sender.last(), timeout)
     }
 
-    /// Dispatches everything published, ends every watcher with [`EndReason::ShutDown`], and waits for
-    /// the thread from [`Builder::spawn`](crate::Builder::spawn). Watchers can still receive the
-    /// remaining events. Unless the dispatcher has a thread of its own, or inline dispatch is off, the calling thread
-    /// dispatches, and the timeout does not interrupt it. Every later publish fails with [`Closed`](crate::PublishErrorKind::Closed).
+    /// Dispatches everything published, ends every watcher with [`EndReason::ShutDown`], and waits for the thread
+    /// from [`Builder::spawn`](crate::Builder::spawn).
     ///
-    /// After a cancelled or refused publish, or a dropped permit or draft, watchers may end with [`EndReason::Unpublished`]. The call succeeds then too.
+    /// Watchers can still receive the remaining events. Every later publish fails with
+    /// [`Closed`](crate::PublishErrorKind::Closed).
+    ///
+    /// If the dispatcher has no thread of its own and [inline dispatch](crate::Builder::inline_dispatch) is on, the
+    /// calling thread dispatches the remaining events. `timeout` does not interrupt that work.
+    ///
+    /// If the store may have [a commit that was never published](Self#shutdown), watchers end with
+    /// [`EndReason::Unpublished`] instead. This call still returns `Ok`.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, EndReason, RecvError};

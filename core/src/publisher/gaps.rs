@@ -18,18 +18,20 @@ impl Publisher {
     /// Reports every unpublished revision up to `upto` as lost. Watchers get a
     /// [`Lagged`](crate::Lagged) in their place. Never waits, and causes no lag if `upto` was published.
     ///
-    /// Pass the store's last revision, and call this only while no commit is running: it ends the doubt about
-    /// every [dropped permit](super::Permit#a-dropped-permit) or draft.
+    /// Pass the store's last revision. **Call this only while no commit is running.** The engine takes `upto` as the
+    /// final answer to whether the store has committed the write of a
+    /// [dropped permit](super::Permit#a-dropped-permit) or draft, and stops treating that write as in doubt.
     ///
-    /// A later watch that starts at the first lost revision also gets the lag. A watch that starts
-    /// inside the lost range is refused as compacted, or gets the rest of the lag if the loss has not
-    /// been dispatched yet. Adjacent losses are merged.
+    /// Use this if the store knows neither the changes nor their result. If it can compare its states before and
+    /// after, use [`resync`](Self::resync), which spares every watcher a read of the store.
     ///
-    /// Use this if the store knows neither the changes nor their result. If it can compare its states
-    /// before and after, use [`resync`](Self::resync), which spares every watcher a read of the store.
+    /// Suppose that revisions 5 to 7 are lost. A later watch that starts at 5 also gets the lag. A watch that starts
+    /// at 6 is refused as compacted. If it registers before the loss has been dispatched, it gets a lag for 6 and 7
+    /// instead. Adjacent losses are merged into one lag.
     ///
-    /// Watchers first ask the [`Replay`](crate::Replay) source for these revisions. It must return
-    /// [`Compacted`](crate::ReplayError::Compacted) unless it has all their changes.
+    /// If the engine has a [`Replay`](crate::Replay) source, watchers ask it for the lost revisions before they
+    /// report a lag. The source must return [`Compacted`](crate::ReplayError::Compacted) unless it has all changes of
+    /// those revisions.
     ///
     /// ```
     /// # use kvwatch_core as kvwatch;
@@ -84,24 +86,29 @@ impl Publisher {
     /// [`Mirror`](https://docs.rs/kvwatch/latest/kvwatch/mirror) becomes current again without reading
     /// the store.
     ///
-    /// No watch can start between the two states, or at `revision`. A watcher gets a single lag that
-    /// includes `revision` if:
+    /// Suppose that the last published revision is 1, and you resync to 32. Watchers get a healing lag for 2 to 31,
+    /// and then transaction 32. A later watch that starts at 3 to 32 is refused as compacted, because the difference
+    /// applies only to the state at revision 1.
     ///
-    /// - it has a [`Filter`](crate::Filter): a key that was deleted and put again is only a put in the difference;
-    /// - it registered with such a start before the jump was dispatched;
-    /// - there is no history, or the watcher is behind and the history has evicted the jump;
-    /// - a lossy publish dropped changes right before the jump. If that drop was already dispatched,
-    ///   the watcher instead gets two lags, of which the second heals, and then the difference.
+    /// In these cases, a watcher does not get the difference. It gets one lag that includes 32 and does not heal, so
+    /// its consumer must read the store:
     ///
-    /// If `revision` is the next revision, there is no gap, and the difference is an ordinary
-    /// transaction.
+    /// - The watcher has a [`Filter`](crate::Filter). A key that was deleted and put again is only a put in the
+    ///   difference, so a watcher of deletes would never learn of the delete.
+    /// - The watcher starts at 3 to 32, and has registered before the resync was dispatched.
+    /// - The engine keeps no history, or the watcher is so far behind that the history no longer has the resync.
+    /// - A lossy publish has dropped changes right before the resync, and that drop was not dispatched yet. If it was
+    ///   dispatched, the watcher gets a lag for the drop, then the healing lag, and then the difference.
     ///
-    /// If an earlier publish was refused or cancelled, or a write is in doubt, that write is first reported as
-    /// [lost](Self::lost), because a difference computed from the store's own state does not contain it.
+    /// If `revision` is the next revision, there is no gap, and the difference is an ordinary transaction.
     ///
-    /// The [`Replay`](crate::Replay) source is not consulted while the history holds the jump. After
-    /// that, its [`oldest`](crate::Replay::oldest) must be above `revision`, unless it has every
-    /// original transaction up to there.
+    /// If an earlier publish failed or was cancelled, or a write is [in doubt](super::Permit#a-dropped-permit), the
+    /// engine first reports that write as [lost](Self::lost). The store may have applied the write before the jump,
+    /// and the difference would then lack it.
+    ///
+    /// Watchers do not ask the [`Replay`](crate::Replay) source for the skipped revisions while the history has the
+    /// resync, but they do afterwards. The source's [`oldest`](crate::Replay::oldest) must then be above `revision`,
+    /// unless the source has every original transaction up to `revision`.
     ///
     /// ```
     /// # use kvwatch_core as kvwatch;

@@ -19,7 +19,8 @@ use crate::lagged::{LagReason, Lagged};
 pub enum Lossy {
     /// The changes were published under this revision.
     Queued(Revision),
-    /// The ingress was full: every watcher gets a lag at this revision, unless the replay source has it.
+    /// The publisher's queue was full, so the changes were dropped. Every watcher gets a lag at this revision, unless
+    /// it can read the changes from the [`Replay`](crate::Replay) source.
     Dropped(Revision),
 }
 
@@ -35,9 +36,11 @@ impl Lossy {
 
 /// # Dropping changes instead of waiting
 impl Publisher {
-    /// Publishes a change, or drops it if the ingress is full. After a drop, every watcher gets a
-    /// [`Lagged`](crate::Lagged) for that revision, even if the key does not match, unless the
-    /// [`Replay`](crate::Replay) source has the change.
+    /// Publishes a change, or drops it if the publisher's queue is full.
+    ///
+    /// After a drop, every watcher gets a [`Lagged`](crate::Lagged) for that revision, even a watcher of other keys.
+    /// If the [`Replay`](crate::Replay) source has the change, watchers read it from that source instead, and get no
+    /// lag.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, Lossy, RecvError};

@@ -10,8 +10,10 @@ use crate::end::EndReason;
 use crate::engine::sender::WaitPolicy;
 use crate::error::{Entries, PublishError};
 
-/// Reserved capacity for one message in the ingress, returned by [`Publisher::reserve`] and its
-/// variants. Each method publishes immediately and consumes the permit.
+/// Reserved capacity for one publish call in the publisher's queue. Returned by [`Publisher::reserve`] and its
+/// variants.
+///
+/// Each publishing method of the permit returns without waiting, and consumes the permit.
 ///
 /// Reserve, commit, and then publish through the permit. If you commit nothing, call [`abort`](Self::abort).
 ///
@@ -29,7 +31,11 @@ use crate::error::{Entries, PublishError};
 ///
 /// # A dropped permit
 ///
-/// A cancellation, a panic or a `?` can drop a permit after the store has committed, so its write is *in doubt*:
+/// A cancellation, a panic or a `?` can drop a permit after the store has committed. The engine cannot tell whether
+/// the store has committed, so the write of every dropped permit is *in doubt*.
+///
+/// What watchers get depends on the publisher's next call. The engine numbers a call of `publish` or
+/// `publish_transaction`, whereas `publish_transactions` takes the store's own revisions:
 ///
 /// | next comes | watchers get |
 /// | --- | --- |
@@ -131,7 +137,8 @@ impl<'a> Permit<'a> {
 
 /// # Reserving capacity
 impl Publisher {
-    /// Waits for capacity for one message. Publishing through the [`Permit`] then does not wait.
+    /// Waits until the publisher's queue has capacity for one publish call. Publishing through the [`Permit`] then
+    /// does not wait.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -164,7 +171,7 @@ impl Publisher {
     /// ```
     ///
     /// # Errors
-    /// [`Full`](crate::PublishErrorKind::Full) if the ingress is full, and
+    /// [`Full`](crate::PublishErrorKind::Full) if the publisher's queue is full, and
     /// [`Closed`](crate::PublishErrorKind::Closed) if the dispatcher is gone.
     #[doc(alias = "try_send")]
     pub fn try_reserve(&mut self) -> Result<Permit<'_>, PublishError<()>> {

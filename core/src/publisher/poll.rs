@@ -9,9 +9,11 @@ use crate::sync::wait::Waiter;
 
 /// # Polling
 impl Publisher {
-    /// Polls for capacity for one message. Once this returns `Ready`, the next publish does not wait.
-    /// Otherwise the waker from the most recent call is woken when half of the ingress is free. The async
-    /// methods count as calls of this one.
+    /// Polls until the publisher's queue has capacity for one publish call. Once this returns `Ready`, the next
+    /// publish does not wait.
+    ///
+    /// After `Pending`, the waker is woken when half of the queue is free. Only the waker from the most recent call
+    /// is kept, and the publisher's async methods replace it too.
     ///
     /// Cancel safe: it reserves nothing.
     ///
@@ -34,9 +36,11 @@ impl Publisher {
     }
 
     /// Polls for the lowest revision above `above` that someone is waiting for in
-    /// [`Hub::wait_for`](crate::Hub::wait_for), its async variant, or a mirror. A publisher that must
-    /// ask its upstream for progress can use this to ask only on demand, and then poll again with the
-    /// returned revision as `above`. Waits for the end of the engine do not count.
+    /// [`Hub::wait_for`](crate::Hub::wait_for), its async variant, or a mirror.
+    ///
+    /// Use this if you follow a remote store, and must ask that store for its latest revision. You can then ask only
+    /// while someone waits. Afterwards, poll again with the returned revision as `above`. Waits for the end of the
+    /// engine do not count.
     ///
     /// Cancel safe: it only registers the waker. Only the waker from the most recent call is woken.
     ///

@@ -13,8 +13,7 @@ use crate::hub::Hub;
 
 /// # Publishing
 impl Publisher {
-    /// Publishes one change as its own transaction. If the ingress is full, waits until half of it is
-    /// free.
+    /// Publishes one change as its own transaction. If the publisher's queue is full, waits until half of it is free.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -52,8 +51,9 @@ impl Publisher {
     /// ```
     ///
     /// # Errors
-    /// [`Full`](crate::PublishErrorKind::Full) if the ingress is full, and [`Closed`](crate::PublishErrorKind::Closed) and
-    /// [`Revision`](crate::PublishErrorKind::Revision) as for [`publish`](Self::publish). The error returns the change.
+    /// [`Full`](crate::PublishErrorKind::Full) if the publisher's queue is full, and
+    /// [`Closed`](crate::PublishErrorKind::Closed) and [`Revision`](crate::PublishErrorKind::Revision) as for
+    /// [`publish`](Self::publish). The error returns the change.
     pub fn try_publish(&mut self, change: Change) -> Result<Revision, PublishError<Change>> {
         self.sender.publish_one(change, WaitPolicy::Try)
     }
@@ -111,13 +111,15 @@ impl Publisher {
         self.publish_changes(changes, WaitPolicy::Block)
     }
 
-    /// Publishes several transactions under store-assigned revisions, and returns the last revision. You number
-    /// each transaction here, whereas [`publish_transaction`](Self::publish_transaction) lets the engine assign
-    /// the revision. Revisions must increase, and a transaction may be empty. The call counts as one message in
-    /// the ingress, but watchers see separate transactions. Waits for capacity like [`publish`](Self::publish).
+    /// Publishes several transactions under store-assigned revisions, and returns the last revision.
     ///
-    /// If the first revision is above the next one, watchers get a lag for the numbers between, unless revisions
-    /// are [sparse](crate::Builder::sparse_revisions). The further revisions of the call may skip numbers.
+    /// You number each transaction here, whereas [`publish_transaction`](Self::publish_transaction) lets the engine
+    /// assign the revision. Revisions must increase, and a transaction may be empty. The call takes one place in the
+    /// publisher's queue, but watchers see separate transactions. Waits for capacity like [`publish`](Self::publish).
+    ///
+    /// If the last published revision is 40 and the call starts at 43, watchers get a lag for 41 and 42, unless
+    /// revisions are [sparse](crate::Builder::sparse_revisions). Numbers that are skipped within one call cause no
+    /// lag.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -132,14 +134,17 @@ impl Publisher {
     ///
     /// # Errors
     /// The errors of [`publish_transaction`](Self::publish_transaction), and
-    /// [`Revision`](crate::PublishErrorKind::Revision) if the revisions do not increase. Nothing is
-    /// published on error. If the store then skips the refused revisions, the next publish reports them
-    /// as [lost](Self::lost), or fails with [`PassedOver`](crate::PublishErrorKind::PassedOver) if one
-    /// of them falls between two of its own revisions.
+    /// [`Revision`](crate::PublishErrorKind::Revision) if the revisions do not increase. Nothing is published on
+    /// error.
+    ///
+    /// The engine remembers the revisions of a failed call, because the store has committed them. Suppose that a call
+    /// with revision 7 has failed, and you do not retry it. A later call that starts at 8 reports 7 as
+    /// [lost](Self::lost). A later call that holds both 6 and 8 fails with
+    /// [`PassedOver`](crate::PublishErrorKind::PassedOver).
     ///
     /// # Panics
-    /// If `entries` panics. The revisions that it has yielded then count as refused, and the write is
-    /// [in doubt](super::Permit#a-dropped-permit).
+    /// If `entries` panics. Nothing is published then. The engine treats the revisions that `entries` has yielded
+    /// like those of a failed call, and the write is [in doubt](super::Permit#a-dropped-permit).
     pub fn publish_transactions<C: IntoIterator<Item = Change>>(
         &mut self,
         entries: impl IntoIterator<Item = (Revision, C)>,
