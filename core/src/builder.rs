@@ -85,9 +85,9 @@ impl Builder {
     /// Sets the maximum size of the history in bytes: keys, values, previous values and 32 bytes per
     /// event. The history also sets 6 to 19 bytes per event aside for its indexes. Default: 32 MiB.
     ///
-    /// Like all byte limits, it counts lengths, and not allocations. A key or value above 512 bytes is shared, so it keeps its
-    /// whole buffer in memory. If it is a slice of a larger message, or has much spare capacity, publish
-    /// [`change.detached()`](crate::Change::detached).
+    /// Like all byte limits, it counts lengths, and not allocations. The engine does not copy a key or value above
+    /// 512 bytes, so the whole buffer behind that key or value stays in memory. If it is a slice of a larger message,
+    /// or has much spare capacity, publish [`change.detached()`](crate::Change::detached).
     pub fn history_bytes(mut self, bytes: usize) -> Self {
         self.config.history_bytes = bytes;
         self
@@ -144,7 +144,9 @@ impl Builder {
 
     /// Sets the maximum number of messages in the ingress, from 1 to 1,048,576. Default: 4096.
     ///
-    /// Each publish call is one message. `publish` waits while the ingress is full.
+    /// The *ingress* is the publisher's queue. Published changes wait there until they are dispatched: added to the
+    /// history and to the queues of the matching watchers. Each publish call is one *message*, however many changes
+    /// it has. `publish` waits while the ingress is full.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, PublishErrorKind};
@@ -162,11 +164,13 @@ impl Builder {
         self
     }
 
-    /// Sets the maximum size of the ingress in bytes: keys, values, previous values and 32 bytes per
-    /// event. Default: 8 MiB.
+    /// Sets the maximum size in bytes of the ingress, which is [the publisher's queue](Self::ingress_capacity).
+    /// Default: 8 MiB.
     ///
-    /// An empty ingress accepts a transaction of any size. The limit is checked per full batch of 256
-    /// events or 256 KiB, so the ingress can exceed it by the last full batch and the open one.
+    /// The size counts keys, values, previous values and 32 bytes per event. An empty ingress accepts a transaction
+    /// of any size. The ingress gathers events in batches of 256 events or 256 KiB, and counts a batch only once it
+    /// is full. It can therefore exceed the limit by two batches: the last full batch, and the batch that is being
+    /// filled.
     pub fn ingress_bytes(mut self, bytes: usize) -> Self {
         self.config.ingress_bytes = bytes;
         self
@@ -207,9 +211,10 @@ impl Builder {
     /// Declares that the store skips revisions, as one that numbers its commits by a clock or a log position does.
     /// Default: `false`.
     ///
-    /// By default, revisions are consecutive. If a publish starts above the next revision, watchers get a lag for
-    /// the numbers between, because a commit or a snapshot may be missing there. With sparse revisions a skip causes
-    /// no lag, so the store must report each such gap with [`Publisher::lost`]. A skip within one call never causes a lag.
+    /// By default, revisions are consecutive. If the store publishes 5 and then 8, watchers get a lag for 6 and 7,
+    /// because a commit or a snapshot may be missing. With sparse revisions, such a skip causes no lag, so **the
+    /// store must report every unpublished commit itself**, with [`Publisher::lost`]. With either setting, numbers
+    /// that are skipped within one publish call cause no lag.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -226,13 +231,13 @@ impl Builder {
 
     /// Sets the epoch that every [`Bookmark`](crate::Bookmark) of this engine contains. Default: random.
     ///
-    /// Give all nodes of a replicated store the same epoch, so that consumers can resume on any of
-    /// them. A node that is behind a bookmark serves it after catching up.
+    /// Give all nodes of a replicated store the same epoch, so that consumers can resume on any of them. A node that
+    /// has not reached a bookmark's revision yet accepts the watch, and delivers events once it has caught up.
     ///
-    /// For a single store, use [`continues`](Self::continues) instead. If every start has the same
-    /// epoch, the engine cannot detect lost commits, and consumers may silently miss new ones. A store
-    /// with a fixed epoch must sync each commit before publishing it, and change the epoch when a
-    /// backup is restored.
+    /// For a single store, use [`continues`](Self::continues) instead. A store that loses its last commits uses their
+    /// revisions again. If every start has the same epoch, the engine cannot detect that, and consumers silently miss
+    /// the new commits under those revisions. A store with a fixed epoch must therefore sync each commit before
+    /// publishing it, and change the epoch when a backup is restored.
     ///
     /// ```
     /// # use kvwatch_core::Builder;
@@ -252,8 +257,9 @@ impl Builder {
     /// Pass the stored [`Lineage`], and set [`start_revision`](Self::start_revision). Bookmarks stay
     /// valid up to that revision, and the engine refuses any that cover lost commits.
     ///
-    /// The store must have all its commits when the engine starts. A node that replays its log
-    /// republishes old revisions, and should use a shared [`epoch`](Self::epoch) instead.
+    /// The store must have all its commits when the engine starts. A Raft node that applies its log again after a
+    /// restart does not, because it publishes old revisions a second time. Give such nodes a shared
+    /// [`epoch`](Self::epoch) instead.
     ///
     /// ```
     /// # use kvwatch_core::{Bookmark, Builder, WatchError, WatchOptions};
@@ -304,8 +310,10 @@ impl Builder {
         }
     }
 
-    /// Refuses watches of other keys than these with [`NotFollowed`](crate::WatchError::NotFollowed). Use it for a
-    /// source that follows a part of a store. Default: all keys.
+    /// Limits watches to these keys. A watch that also matches other keys fails with
+    /// [`NotFollowed`](crate::WatchError::NotFollowed). Default: all keys.
+    ///
+    /// Use it if you publish only a part of a store, so that nobody waits for changes that never come.
     pub fn followed_keys(mut self, keys: Selector) -> Self {
         self.config.keys = keys;
         self
@@ -318,13 +326,21 @@ impl Builder {
     /// at a low priority on a busy machine. A publish then only hands its events to the dispatcher, and
     /// [`try_recv`](crate::Watcher::try_recv) finds them only once they are dispatched.
     ///
-    /// Wakers must return promptly either way. Without inline dispatch, a blocking waker delays the
-    /// dispatcher, and publishing continues until the ingress is full.
+    /// Wakers must return promptly either way. Without inline dispatch, a blocking waker delays the dispatcher, and
+    /// publishing continues until the publisher's queue is full.
     ///
-    /// Dispatching takes less than half of the publisher's time, unless the ingress is full, a thread waits
-    /// for the revision, a backlog could cost a watcher its events, or no dispatcher runs.
-    /// Above about 100,000 events per second, the publisher only appends,
-    /// and one watcher dispatches and spins between events instead of sleeping. Nothing spins on a single core.
+    /// With inline dispatch, the publishing thread spends less than half of its time on dispatching, and leaves the
+    /// rest to other threads. It exceeds that share only in these cases:
+    ///
+    /// - The publisher's queue is full.
+    /// - A thread waits for the published revision, as in [`Publisher::flush`].
+    /// - A burst of undispatched events could overflow a watcher that cannot catch up from the history, such as a
+    ///   watcher with [`Overflow::Cancel`](crate::Overflow::Cancel).
+    /// - No dispatcher runs.
+    ///
+    /// Above about 100,000 events per second, `publish` only queues its events. A watcher that has just received
+    /// events dispatches the next ones for all watchers, inside its receive call. That watcher busy-waits between
+    /// events instead of sleeping, except on a machine with a single core.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};

@@ -10,8 +10,8 @@ use crate::engine::Engine;
 /// [`Builder::spawn`](crate::Builder::spawn) do that.
 ///
 /// - **Backpressure:** if the dispatcher is slow or not running, the publisher dispatches by itself. If
-///   [`Builder::inline_dispatch`](crate::Builder::inline_dispatch) is off, publishing instead continues
-///   until the ingress is full.
+///   [`Builder::inline_dispatch`](crate::Builder::inline_dispatch) is off, publishing instead continues until the
+///   publisher's queue is full.
 /// - **Dropping:** if the dispatcher is dropped before the publisher, every watcher ends with
 ///   [`EndReason::Failed`](crate::EndReason::Failed), and later publishes fail.
 /// - **Shutdown:** once the publisher is gone, [`run`](Self::run) dispatches the remaining events, ends
@@ -66,15 +66,16 @@ impl Dispatcher {
     /// Dropping the future, polled or not, drops the dispatcher. If the publisher still exists, every
     /// watcher then ends with [`EndReason::Failed`](crate::EndReason::Failed).
     ///
-    /// A publish may leave events for this task, and any task that blocks can hold it back, even on a
-    /// multi-threaded runtime. Other tasks must await events instead of blocking in a receive, and yield
-    /// between two calls of `try_reserve`. If tasks may block, use [`Builder::spawn`](crate::Builder::spawn).
+    /// Give the dispatcher a task of its own. Some events are dispatched only when that task runs, and any task that
+    /// blocks its thread can keep it from running, even on a multi-threaded runtime. Other tasks must therefore await
+    /// events instead of blocking in a receive. A task that calls `try_reserve` in a loop must yield between the
+    /// calls. If tasks may block, use [`Builder::spawn`](crate::Builder::spawn).
     ///
-    /// If [`inline_dispatch`](crate::Builder::inline_dispatch) is off, only this task frees capacity in
-    /// the ingress. Other tasks of the same runtime must then publish with the async methods, such as
-    /// [`publish_async`](crate::Publisher::publish_async). This is the cheapest setup for a publishing task: on tokio,
-    /// the dispatcher and then a watcher run on the same worker as soon as that task yields. Give the dispatcher a task of
-    /// its own.
+    /// If [`inline_dispatch`](crate::Builder::inline_dispatch) is off, only the dispatcher's task frees capacity in
+    /// the publisher's queue. Other tasks of the same runtime must then publish with the async methods, such as
+    /// [`publish_async`](crate::Publisher::publish_async). For a task that publishes, this is the cheapest setup: on
+    /// tokio, the dispatcher and then a watcher run on the publisher's worker thread as soon as the publishing task
+    /// yields.
     ///
     /// ```
     /// # use kvwatch_core as kvwatch;

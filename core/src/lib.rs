@@ -18,7 +18,7 @@
 //!
 //! # For contributors
 //!
-//! An event passes these files, in this order:
+//! An event passes these files, in this order. The code calls the publisher's queue the *ingress*.
 //!
 //! ```text
 //!  Publisher        publisher/publish.rs

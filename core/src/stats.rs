@@ -33,7 +33,8 @@ pub struct Stats {
     /// Events queued for watchers since the start, counted once per watcher. Events that a watcher
     /// reads from the history are not counted.
     pub queued_events: u64,
-    /// How often a watcher fell behind since the start, because its queue could not take events or a gap.
+    /// How often a watcher fell behind since the start, because its queue had no capacity for further events or a
+    /// lag.
     pub fell_behind: u64,
     /// How often a watcher caught up with live events since the start.
     pub caught_up: u64,
@@ -51,9 +52,11 @@ pub struct Stats {
     pub keys_watched: usize,
     /// The contents of the history.
     pub history: HistoryStats,
-    /// Messages in the ingress, the bounded queue between publisher and dispatcher.
+    /// The number of messages in the ingress. The *ingress* is the publisher's queue, and each publish call is one
+    /// *message*.
     pub ingress_depth: usize,
-    /// The number of messages that fit into the ingress.
+    /// The maximum number of messages in the ingress: see
+    /// [`Builder::ingress_capacity`](crate::Builder::ingress_capacity).
     pub ingress_capacity: usize,
 }
 
@@ -63,8 +66,8 @@ pub struct Stats {
 pub struct WatcherStats {
     /// The watcher's ID.
     pub id: WatcherId,
-    /// The revision up to which the watcher has emptied its queue. A receive takes everything at once, so
-    /// some of these events may not be delivered yet.
+    /// The revision up to which the watcher has taken events out of its queue. A receive moves all queued events into
+    /// the watcher's own buffer, so the consumer may not have seen all of them yet.
     pub taken: Revision,
     /// The number of queued events.
     pub queued_events: usize,
