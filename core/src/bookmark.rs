@@ -13,11 +13,11 @@ pub use lineage::{Lineage, LineageError};
 
 /// The position from which a consumer resumes: a revision and the epoch that it belongs to.
 ///
-/// **Save [`Watcher::bookmark`](crate::Watcher::bookmark), and not the bookmark of an event.** The latter covers the
-/// event's whole transaction, so a consumer that stops within that transaction skips the rest in silence.
+/// **Save [`Watcher::bookmark`](crate::Watcher::bookmark), and not the bookmark of an event.** An event's bookmark
+/// covers the whole transaction, so a consumer that stops within that transaction silently skips the rest.
 ///
-/// Receive a batch, apply it, and then save the watcher's bookmark with the consumer's
-/// own state, as text or as two numbers. The view of a mirror has a bookmark too. After a restart, pass it to
+/// Receive a batch, apply it, and then save the watcher's bookmark with the consumer's own state, as text or as two
+/// numbers. The view of a mirror has a bookmark too. After a restart, pass the saved bookmark to
 /// [`WatchOptions::after`](crate::WatchOptions::after), which delivers everything above its revision.
 ///
 /// If the store was replaced or rolled back in the meantime, its revisions refer to different commits.

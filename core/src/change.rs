@@ -13,7 +13,8 @@ use bytes::Bytes;
 /// declares [`sparse_revisions`](crate::Builder::sparse_revisions).
 pub type Revision = u64;
 
-/// The largest revision that can be published. The number above it means "never".
+/// The largest revision that can be published. The engine reserves the number above it for a revision that never
+/// comes.
 pub const MAX_REVISION: Revision = u64::MAX - 1;
 
 /// Whether a change is a put or a delete.
@@ -105,8 +106,9 @@ impl Change {
     /// Creates a put, which sets the key to `value`. The value may be empty. This function takes no borrowed
     /// slices, so publish borrowed data through a [`Draft`](crate::Draft).
     ///
-    /// Publishing copies keys and values of up to 512 bytes, and frees the originals. Longer ones are
-    /// shared. If they are slices of a larger buffer, use [`detached`](Self::detached).
+    /// Publishing copies keys and values of up to 512 bytes, and frees the originals. For longer ones, the engine
+    /// keeps a reference to your buffer. If they are slices of a larger buffer, use [`detached`](Self::detached), so
+    /// that the rest of that buffer can be freed.
     ///
     /// A key or value can be anything that converts to [`Bytes`] without a copy: a `String`, a `Vec<u8>` or a
     /// literal. To build a `Change` from borrowed data, call `to_owned` on it:

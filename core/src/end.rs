@@ -36,10 +36,12 @@ pub enum EndReason {
     /// Everything published was delivered first. Read the store again, and watch the hub of its new
     /// engine.
     SourceReset,
-    /// The publisher was shut down or dropped, and the store may have a commit that it has not published: a publish was
-    /// cancelled or refused, or a [`Permit`](crate::Permit) or a [`Draft`](crate::Draft) was dropped. Everything
-    /// published was delivered first. Bookmarks stay before that commit: resume from a log or another node, or read
-    /// the store again.
+    /// The publisher was shut down or dropped, and the store may have a commit that was never published.
+    ///
+    /// A publish was cancelled or failed, or a [`Permit`](crate::Permit) or a [`Draft`](crate::Draft) was dropped.
+    /// Everything published was delivered first, and the watcher's bookmark is still before the missing commit. To
+    /// get that commit, resume from the bookmark on an engine that replays the store's log, or on another node.
+    /// Otherwise, read the store again.
     Unpublished,
 }
 

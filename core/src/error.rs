@@ -317,19 +317,19 @@ impl<T> PublishError<T> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PublishErrorKind {
-    /// The ingress was full, and stayed full until the timeout if there was one.
+    /// The publisher's queue was full, and stayed full until the timeout if there was one.
     Full {
-        /// The number of messages that the ingress holds.
+        /// The maximum number of publish calls in the publisher's queue.
         capacity: usize,
-        /// The number of bytes that the ingress holds.
+        /// The maximum size of the publisher's queue in bytes.
         capacity_bytes: usize,
     },
     /// Waiting would deadlock, because this thread runs the dispatcher. Publish from another thread, or
     /// use `try_reserve`.
     ///
-    /// This happens if the ingress is full, [`inline_dispatch`](crate::Builder::inline_dispatch) is
-    /// off, and the publish runs on the dispatcher's thread: inside a waker, or on the thread that last
-    /// polled [`run_async`](crate::Dispatcher::run_async).
+    /// This happens if the publisher's queue is full, [`inline_dispatch`](crate::Builder::inline_dispatch) is off,
+    /// and the publish runs on the dispatcher's thread: inside a waker, or on the thread that last polled
+    /// [`run_async`](crate::Dispatcher::run_async).
     OnDispatcher,
     /// A transaction changes a key twice, and the replay source keeps only one of the changes:
     /// [`Replay::keeps_every_change`](crate::Replay::keeps_every_change).
@@ -337,9 +337,10 @@ pub enum PublishErrorKind {
         /// The revision of the transaction.
         revision: Revision,
     },
-    /// The input skips a revision whose publish was refused or cancelled earlier. Include that
-    /// revision. If the store cannot, publish the earlier revisions, report the missing one with
-    /// [`Publisher::lost`](crate::Publisher::lost), and then publish the rest.
+    /// The call skips a revision whose publish failed or was cancelled earlier, or whose draft was dropped.
+    ///
+    /// For example, the publish of 7 has failed, and this call holds 6 and 8. Add 7 to the call. If the store no
+    /// longer has its changes, publish 6, pass 7 to [`Publisher::lost`](crate::Publisher::lost), and then publish 8.
     PassedOver {
         /// The missing revision.
         revision: Revision,
@@ -350,7 +351,7 @@ pub enum PublishErrorKind {
     Revision {
         /// The refused revision.
         given: Revision,
-        /// The revision before it.
+        /// The revision that `given` must exceed: the previous one in the call, or else the last published one.
         last: Revision,
     },
 }
@@ -602,8 +603,9 @@ pub enum ReplayError {
     /// The source cannot be read right now: it is locked, for example, or the process has no free file
     /// descriptor. Watchers keep their position and wait, so `try_recv` finds no event meanwhile.
     ///
-    /// After a minute, or a second once the engine has ended, the error counts as [`Failed`](Self::Failed). While
-    /// tasks wait, a temporary thread retries for them.
+    /// If the source stays unavailable for a minute, the error counts as [`Failed`](Self::Failed). Once the engine
+    /// has ended, that limit is one second. For watchers that wait in async tasks, the engine starts a temporary
+    /// thread that retries the read.
     Unavailable(Box<dyn Error + Send + Sync>),
 }
 

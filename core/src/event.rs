@@ -20,11 +20,13 @@ use crate::log::segment::Run;
 
 /// A change with its revision, as received from a watcher.
 ///
-/// An event is a 16-byte handle, and cloning it increments one reference count. It shares an allocation
-/// with up to 255 neighbouring events, or with a whole larger transaction, and keeps that allocation
-/// alive. The allocation is at most 16 KiB or a third of the watcher's byte capacity, whichever is
-/// larger. This limit does not apply if the watcher matched more than an eighth of the allocation's
-/// events or bytes.
+/// An event is a 16-byte handle, and cloning it increments one reference count. It shares an allocation with up to
+/// 255 neighbouring events, or with a whole larger transaction, and keeps that allocation alive.
+///
+/// A watcher that matches at most an eighth of an allocation, by events and by bytes, shares it only if it is small:
+/// at most 16 KiB or a third of the watcher's [byte capacity](crate::WatchOptions::capacity_bytes), whichever is
+/// larger. Otherwise that watcher gets a copy of its events. If a watcher matches more than an eighth, its events can
+/// keep the whole allocation alive, whatever its size.
 ///
 /// For long-term storage, keep [`key_bytes`](Self::key_bytes) and [`value_bytes`](Self::value_bytes),
 /// or [`to_change`](Self::to_change), and drop the event.

@@ -257,8 +257,8 @@ impl Hub {
         Ok(())
     }
 
-    /// The last revision that the publisher has claimed. It is either published or being published
-    /// right now, and its events may not be dispatched yet.
+    /// The publisher's latest revision. Its publish call may still be running, and its events may not be dispatched
+    /// yet.
     ///
     /// A store makes a change readable before publishing it, so you can read the store at this
     /// revision. After [`watch`](Self::watch), it is at least the watcher's
@@ -465,7 +465,7 @@ impl Hub {
         self.engine.pipeline().wants_prev_value()
     }
 
-    /// Returns the engine's counters and gauges. Briefly locks the registry and the history.
+    /// Returns the engine's counters and gauges. Briefly locks the list of watchers and the history.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Selector};

@@ -37,12 +37,13 @@ pub struct Lagged {
     pub reason: LagReason,
     /// Whether the transaction at `last + 1` makes up for the lag.
     ///
-    /// That transaction contains the difference since revision `first - 1`, and may have no matching
-    /// change. Applying it to exactly that state yields the current state, without reading the store.
+    /// That transaction contains the difference between the store's states at `first - 1` and at `last + 1`. If none
+    /// of the watcher's keys differs, the watcher gets no event for it. Applying the difference to the state at
+    /// `first - 1` yields the current state, without reading the store.
     ///
-    /// Do not apply it to a state that was read at a revision inside the lag: a key that was created
-    /// and deleted during the lag would remain. Only [`Publisher::resync`](crate::Publisher::resync)
-    /// produces healing lags, and only for watchers without a [`Filter`](crate::Filter).
+    /// Do not apply the difference to a state that was read at a revision inside the lag: a key that was created and
+    /// deleted during the lag would remain. Only [`Publisher::resync`](crate::Publisher::resync) produces healing
+    /// lags, and only for watchers without a [`Filter`](crate::Filter).
     pub heals: bool,
 }
 
@@ -64,10 +65,11 @@ pub enum LagReason {
     /// The events were evicted from the full history or removed by
     /// [`Publisher::compact`](crate::Publisher::compact), and no replay source has them.
     Removed,
-    /// A lossy publish dropped the events because the ingress was full.
+    /// A lossy publish dropped the events because the publisher's queue was full.
     Dropped,
-    /// The store could not publish the events because its state jumped: see
-    /// [`Publisher::lost`](crate::Publisher::lost) and [`Publisher::resync`](crate::Publisher::resync).
+    /// The store did not publish the events, because its state jumped, it skipped revisions, or a publish was
+    /// cancelled. See [`Publisher::lost`](crate::Publisher::lost) and
+    /// [`Publisher::resync`](crate::Publisher::resync).
     Lost,
     /// The replay source failed several times in a row. Its errors are logged with `tracing`.
     ReplayFailed,

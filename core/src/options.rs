@@ -77,7 +77,8 @@ pub enum Overflow {
     /// The watcher ends with [`EndReason::Overflow`](crate::EndReason::Overflow) after the queued
     /// events. A watch that starts in the past catches up first, and can overflow only after that.
     ///
-    /// On tokio, turn on the feature `tokio`. Without it, another thread wakes the task, and may come too late for a burst.
+    /// On tokio, turn on the feature `tokio`. Without it, the wake of the watcher's task goes through another thread,
+    /// and a burst of events can overflow the queue before the task runs.
     Cancel,
 }
 
@@ -167,7 +168,10 @@ impl WatchOptions {
         self
     }
 
-    /// Sets the kinds of change to deliver. Default: both. With any other filter, no lag [heals](crate::Lagged::heals).
+    /// Sets the kinds of change to deliver. Default: puts and deletes.
+    ///
+    /// With [`Filter::Puts`] or [`Filter::Deletes`], no lag [heals](crate::Lagged::heals), so the consumer must read
+    /// the store after every lag.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, Filter, WatchOptions};
@@ -207,8 +211,10 @@ impl WatchOptions {
     }
 
     /// Sets the maximum number of bytes that queued events keep in memory. Default: the builder's
-    /// [`queue_bytes`](crate::Builder::queue_bytes). One revision always fits into an empty queue, and
-    /// an empty queue also accepts a run of shared events that keeps up to twice this amount alive.
+    /// [`queue_bytes`](crate::Builder::queue_bytes).
+    ///
+    /// An empty queue can exceed the limit in two ways. It accepts one transaction of any size. It also accepts
+    /// events that share their allocation with other events, and can then keep up to twice this amount in memory.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, WatchOptions};

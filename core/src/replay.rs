@@ -8,14 +8,15 @@ use crate::selector::Selector;
 
 /// A store's own log, from which watchers read events that the history no longer holds.
 ///
-/// Set it with [`Builder::replay`](crate::Builder::replay). Watches can then start further back, and slow
-/// watchers miss nothing.
+/// Set it with [`Builder::replay`](crate::Builder::replay). Watches can then start further back, and slow watchers
+/// miss nothing. These docs call an implementation of this trait the *replay source*.
 ///
 /// The source must return what was published: the same changes, in the same order, under the same revisions.
 /// Write a transaction to the log before you publish it.
 ///
-/// The receiving thread or task calls the source without holding a lock, one bounded step at a time, so
-/// a slow source delays no live watcher. Watchers that replay at the same time share their reads.
+/// A watcher reads the log in *steps*: each step is one call of [`read`](Self::read), with limits on its size. The
+/// receiving thread or task makes the call without holding a lock, so a slow source delays no live watcher. Watchers
+/// that replay at the same time share their reads.
 ///
 /// ```
 /// # use kvwatch_core as kvwatch;
@@ -55,17 +56,21 @@ use crate::selector::Selector;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub trait Replay: Send + Sync {
-    /// Returns the oldest revision from which a [`read`](Self::read) succeeds. For an empty log, that is the
-    /// revision of the next commit. If the log cannot be read, return 1: the read then decides.
+    /// Returns the oldest revision from which a [`read`](Self::read) succeeds. For an empty log, that is the revision
+    /// of the next commit.
+    ///
+    /// If the log cannot be read right now, return 1. The engine then accepts the watch, and `read` can report the
+    /// error.
     fn oldest(&self) -> Revision;
 
     /// Reads the transactions of `request.from..=request.to`, in ascending order. A step may end early,
     /// at the limits in [`ReplayRequest`].
     ///
     /// # Errors
-    /// [`ReplayError::Compacted`] if `request.from` was removed, and [`ReplayError::Failed`] if the
-    /// source cannot be read. The watcher reports either as a [`Lagged`](crate::Lagged). It retries a
-    /// failed read first. For a passing error, return [`ReplayError::Unavailable`]: the watcher then waits.
+    /// - [`ReplayError::Compacted`] if `request.from` was removed. The watcher reports a [`Lagged`](crate::Lagged).
+    /// - [`ReplayError::Failed`] if the source cannot be read. The watcher retries the read, and reports a lag if the
+    ///   retries fail too.
+    /// - [`ReplayError::Unavailable`] for a temporary error. The watcher waits, and keeps its position.
     fn read(&self, request: ReplayRequest<'_>) -> Result<Replayed, ReplayError>;
 
     /// Returns whether the source keeps both changes if a transaction changes a key twice. Default:

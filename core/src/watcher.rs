@@ -122,15 +122,18 @@ impl Watcher {
     /// ```
     ///
     /// # Cost
-    /// Before it reports `Empty`, this call dispatches the events that were published before it: at most one full
-    /// [ingress](crate::Builder::ingress_capacity). While another thread dispatches, it spins briefly and then sleeps
-    /// 50 µs at a time. It returns once any thread has dispatched those events, so a dispatching thread that loses its
-    /// core delays it. A watcher that is behind also reads the history. The call never waits for a handler.
+    /// Before it reports `Empty`, this call dispatches the events that were published before it. That is at most the
+    /// contents of [the publisher's queue](crate::Builder::ingress_capacity).
+    ///
+    /// If another thread is already dispatching, this call waits until those events are dispatched: it spins briefly,
+    /// and then sleeps 50 µs at a time. It is therefore delayed if the operating system suspends that thread. It
+    /// never waits while another consumer handles an event. A watcher that is behind also reads the history.
     ///
     /// # Errors
-    /// [`Empty`](TryRecvError::Empty) if no event is due, and the errors of [`recv`](Self::recv). `Empty` may also
-    /// precede a published event while the store's log is [unavailable](crate::ReplayError::Unavailable), or if
-    /// [`inline_dispatch`](crate::Builder::inline_dispatch) is off.
+    /// [`Empty`](TryRecvError::Empty) if no event is waiting, and the errors of [`recv`](Self::recv). In two cases,
+    /// the call can return `Empty` although a matching event is already published: while the store's log is
+    /// [unavailable](crate::ReplayError::Unavailable), and if [`inline_dispatch`](crate::Builder::inline_dispatch) is
+    /// off.
     pub fn try_recv(&mut self) -> Result<Event, TryRecvError> {
         self.receiver.try_fill()?;
         Ok(self.receiver.pop())
@@ -139,8 +142,9 @@ impl Watcher {
     /// Blocks the thread for up to `timeout`, until the next event arrives. In a task, wrap
     /// [`recv_async`](Self::recv_async) in your runtime's timeout instead.
     ///
-    /// A queued event is returned even if the timeout has expired. The timeout also limits dispatching and catching up, so use
-    /// [`try_recv`](Self::try_recv) to learn whether any event is due.
+    /// A queued event is returned even if the timeout has expired. A short timeout can expire while published events
+    /// are still being dispatched or read from the history. To learn whether any event is waiting, use
+    /// [`try_recv`](Self::try_recv).
     ///
     /// ```
     /// # use kvwatch_core::{Builder, RecvTimeoutError};
@@ -287,9 +291,12 @@ impl Watcher {
     /// when one arrives. A blocking receive in between replaces that waker. Unlike [`try_recv`](Self::try_recv), a poll
     /// may find nothing although an event is already published.
     ///
-    /// Cancel safe: only the call that returns an event consumes it. A watcher that is behind reads a
-    /// bounded part of the history per call, and wakes itself if that part had no matching event. It may also wake
-    /// itself once after its last event, if a busy publisher relies on it to dispatch.
+    /// Cancel safe: only the call that returns an event consumes it.
+    ///
+    /// A poll can return `Pending` and wake its own task at once. A watcher that is behind does so if the bounded
+    /// part of the history that it reads per call had no matching event. Under heavy load, a watcher may also do so
+    /// once after its last event, in order to [dispatch](crate::Builder::inline_dispatch) the next events for the
+    /// publisher.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -441,8 +448,8 @@ impl Watcher {
         &self.receiver.selector
     }
 
-    /// The first revision that this watcher delivers. If none was requested, this is the revision after
-    /// the last one that the publisher had claimed at registration.
+    /// The first revision that this watcher delivers. If none was requested, this is one above the hub's
+    /// [`revision`](crate::Hub::revision) at the time of registration.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -459,12 +466,15 @@ impl Watcher {
     /// The revision up to which the watcher has delivered every matching event, or reported it as
     /// missed. It never decreases.
     ///
-    /// Progress advances with the dispatched revisions, even while no event matches. A watcher that is
-    /// behind, or starts in the future, reports only its own position. Events that no watcher wants are
-    /// dispatched lazily; this call requests their dispatch, so a later call returns a higher revision.
+    /// Progress advances with the dispatched revisions, even while no event matches. While a watcher is behind, its
+    /// progress advances only as it reads the history. A watcher that starts in the future reports
+    /// `start_revision() - 1` until the engine gets there.
     ///
-    /// To resume with another watcher, store the [`bookmark`](Self::bookmark) instead, which also stays
-    /// before a lag until it has healed.
+    /// The engine puts off dispatching events that no watcher wants, so progress can trail the last publish. This
+    /// call requests their dispatch, and a later call returns the higher revision.
+    ///
+    /// To resume with another watcher, store the [`bookmark`](Self::bookmark) instead. Unlike the progress, the
+    /// bookmark stays before a [healing](crate::Lagged::heals) lag until the transaction that heals it is delivered.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -622,12 +632,18 @@ impl Watcher {
 
 /// # Ending a watch
 impl Watcher {
-    /// Ends this watcher after exactly the events that were published before this call, without waiting for them. The
-    /// watch ends for good: to take the pending events and keep watching, use [`try_iter`](Self::try_iter). The watcher
-    /// stops counting as registered immediately, and receives continue until they return [`EndReason::Closed`].
+    /// Ends this watcher after exactly the events that were published before this call. The call itself does not
+    /// wait.
     ///
-    /// If the watcher is cancelled or the engine fails before those events are queued, it ends with that reason instead.
-    /// Unless the dispatcher has a thread of its own, a blocking receive dispatches those events, even without inline dispatch.
+    /// The watcher stops counting as registered immediately. Receives return the remaining events, and then
+    /// [`EndReason::Closed`]. The watch ends for good: to take the pending events and keep watching, use
+    /// [`try_iter`](Self::try_iter).
+    ///
+    /// If the watcher [overflows](crate::Overflow::Cancel) or the engine fails before the remaining events are
+    /// queued, the watcher ends with that reason instead.
+    ///
+    /// If the dispatcher has no thread of its own, a blocking receive dispatches the remaining events itself, even if
+    /// [inline dispatch](crate::Builder::inline_dispatch) is off.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};

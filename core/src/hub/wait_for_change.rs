@@ -35,7 +35,7 @@ impl Hub {
     /// | situation | result |
     /// | --- | --- |
     /// | a matching key has changed after the bookmark, or changes now | `changed`, with the hub's newest bookmark |
-    /// | the engine cannot tell, because of a compaction, a lag, another epoch or a rollback | the same, at once. The next call waits again |
+    /// | the engine cannot tell, because of a compaction, a lag, another epoch or a rollback | `changed` at once, with the hub's newest bookmark. A call with that bookmark waits as usual |
     /// | the bookmark is ahead of this hub | the call waits for a change after the bookmark |
     /// | other keys change | the caller is not woken |
     /// | the time is up | not `changed`, with a bookmark that covers the writes to other keys |
@@ -58,8 +58,9 @@ impl Hub {
     /// ```
     ///
     /// # Errors
-    /// [`Closed`](WatchError::Closed) if the engine has ended, or ends during the wait. Otherwise as
-    /// [`watch`](Self::watch): no bookmark causes an error.
+    /// [`Closed`](WatchError::Closed) if the engine has ended, or ends during the wait, and the errors of
+    /// [`watch`](Self::watch). A bookmark that is too old or from another epoch is not an error: the call returns
+    /// `changed`.
     #[doc(alias("long_poll", "blocking_query"))]
     pub fn wait_for_change(
         &self,

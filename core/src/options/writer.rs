@@ -17,8 +17,8 @@ const MAX_RANGES: usize = 65_536;
 /// the same writer. A writer tracks one engine at a time, and forgets its earlier writes when it
 /// publishes to another.
 ///
-/// It stores its revisions as contiguous ranges, and keeps the newest 65,536 ranges. A watcher that is
-/// further behind receives the older writes.
+/// A writer remembers its revisions as ranges of consecutive numbers, and keeps the newest 65,536 ranges. A watcher
+/// that is further behind than that no longer skips the writer's older changes, and receives them.
 ///
 /// ```
 /// # use kvwatch_core as kvwatch;
