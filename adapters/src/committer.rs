@@ -22,9 +22,10 @@ use task::Task;
 
 /// Runs the commits of a store one by one, and publishes them. Use it if your commit awaits. It works on any executor.
 ///
-/// The commits run in one task, so a cancelled caller loses no event. That task also reads the store's revision: before
-/// each commit, after a failed one, while idle, and at the end. If the store is ahead, watchers get a lag. If it is behind,
-/// it has lost commits, and the task [resets](Publisher::reset) the engine instead of committing again.
+/// The commits run in one task, so a cancelled caller loses no event. That task also reads the store's revision:
+/// before each commit, after a failed commit, while idle, and at shutdown. If the store is ahead of the engine,
+/// watchers get a lag. If the store is behind, it has lost commits, and the task [resets](Publisher::reset) the
+/// engine instead of committing again.
 ///
 /// ```
 /// use kvwatch::{Builder, Change, Committer};
@@ -61,11 +62,17 @@ use task::Task;
 ///
 /// # Limits
 ///
-/// The task knows the store only by its revision:
+/// The task knows the store only by its revision, so it can miss two kinds of trouble:
 ///
-/// - After a failover, new commits can bring the store back to the engine's revision before the task looks. If the store can fail over,
-///   start it at revision 1, and let `read_revision` return 0 once its timeline or term has changed, as [the guide](crate::guide::writers#in-async-code) shows.
-/// - With sparse revisions, a skip shows nothing. Such a store must not let a commit that has failed or timed out land after the next read.
+/// - **A failover.** Suppose that the engine is at revision 10, and the new primary has only 8. If other writers
+///   commit 9 and 10 before the task's next read, the task does not notice the loss. To prevent that, let a new store
+///   begin at revision 1, and let `read_revision` return 0 once the store's timeline or term has changed. The task
+///   then finds the store behind, and resets the engine. [The guide](crate::guide::writers#in-async-code) has an
+///   example.
+/// - **A late commit in a store with sparse revisions.** A commit that has failed or timed out may still take effect.
+///   The task normally notices that because the next commit skips a revision, but with sparse revisions a skip is
+///   normal. Such a store must ensure that the commit cannot take effect after the next `read_revision`, or watchers
+///   can miss it without a lag.
 pub struct Committer<E> {
     queue: Arc<CloseOnDrop<E>>,
     hub: Hub,
@@ -75,9 +82,9 @@ impl<E: Send + 'static> Committer<E> {
     /// Returns a committer, and the task that you must spawn. The task ends with the engine, and returns the reason.
     ///
     /// - `publisher` must [start](crate::Builder::start_revision) at the store's last commit.
-    /// - `read_revision` returns the revision of the store's last commit. Read it where you write, because a replica that
-    ///   is behind would cause a reset. It must wait for a running commit, or it could miss a commit that has
-    ///   reported an error.
+    /// - `read_revision` returns the revision of the store's last commit. Read it from the server that you write to,
+    ///   because a replica that is behind would cause a reset. The read must wait for any running commit. Otherwise
+    ///   it could miss a commit that has reported an error, but still takes effect.
     /// - `timeout` limits each read and each commit, and is the pause between two reads while idle. It does not limit the wait for
     ///   earlier commits.
     /// - `sleep` is your runtime's timer, such as `tokio::time::sleep`.
@@ -105,8 +112,9 @@ impl<E: Send + 'static> Committer<E> {
 
     /// Runs `commit` after all earlier commits, publishes its transactions, and returns the last published revision.
     ///
-    /// `commit` returns each transaction with the store's revision, as for [`Publisher::publish_transactions`]. If it has
-    /// committed nothing, it must return no transaction: a revision that is already published counts as a rollback, and resets the engine.
+    /// `commit` returns each transaction with the store's revision, as for [`Publisher::publish_transactions`]. If it
+    /// has committed nothing, it must return no transaction. If it returns a revision that is already published, the
+    /// task concludes that the store has lost commits, and resets the engine.
     ///
     /// Cancel safe: a commit that has begun is finished and published. One that has not begun never runs, and is freed.
     ///
@@ -140,7 +148,11 @@ impl<E: Send + 'static> Committer<E> {
     }
 
     /// Refuses further commits, waits for the earlier ones, and ends the watchers. Returns the reason with which they
-    /// end: [`EndReason::Unpublished`] if the store cannot be read, or a commit has timed out since the last successful one, and may still land.
+    /// end.
+    ///
+    /// The reason is [`EndReason::Unpublished`] if the store may have a commit that watchers did not get. That is the
+    /// case if the store cannot be read, or if a commit has timed out since the last successful one and may still
+    /// take effect.
     ///
     /// Cancel safe: after the first poll, the task finishes the shutdown by itself.
     pub async fn close(&self) -> EndReason {

@@ -7,13 +7,14 @@ use kvwatch_core::PublishErrorKind;
 
 /// The error returned by [`Committer::commit`](crate::Committer::commit).
 ///
-/// The store may have committed anyway, so check before you retry. Watchers then get a lag or an end that is an error.
+/// The store may have committed despite the error, so check before you retry. If it has committed, watchers get a lag
+/// in place of the changes, or end with an error.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum CommitError<E> {
-    /// The commit has failed, or the read of the store's revision before it.
+    /// The commit has failed, or `read_revision` has failed before the commit.
     Store(E),
-    /// The commit or that read has not finished in time.
+    /// The commit, or the call of `read_revision` before it, has not finished in time.
     Timeout,
     /// The engine has refused the transactions, or has ended. If it has ended with
     /// [`SourceReset`](crate::EndReason::SourceReset), the store has lost commits: build a new engine and a new committer.
