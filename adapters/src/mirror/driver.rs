@@ -34,13 +34,13 @@ const STORE_BEHIND: Backoff = Backoff::new(Duration::from_millis(10), Duration::
 /// - **Lagging:** a slow driver delays neither the publisher nor other watchers. It catches up like a
 ///   [`Watcher`](crate::Watcher), and readers see an older state meanwhile.
 /// - **Dropping** it unregisters its watcher. Readers keep the last state, and every wait returns
-///   [`MirrorEnd::Dropped`](super::MirrorEnd::Dropped). If its last read has failed, the mirror
-///   [withdraws](Mirror::view) that state.
+///   [`MirrorEnd::Dropped`](super::MirrorEnd::Dropped). If the driver's last read has failed, that state lacks
+///   events, so the mirror *withdraws* it: [`Mirror::view`] returns `None`.
 /// - **Closing:** after the publisher is dropped, the driver applies everything published, and then the
 ///   mirror ends.
-/// - **Resets:** after [`Publisher::reset`](crate::Publisher::reset), the driver applies everything
-///   published, and then the mirror ends. If that would require a reload, the mirror ends immediately,
-///   because the store may already hold the new state. Either way it withdraws its state.
+/// - **Resets:** after [`Publisher::reset`](crate::Publisher::reset), the driver applies everything published, and
+///   then the mirror ends. If a lag would require a reload first, the mirror ends immediately, because the store may
+///   already hold the restored state. In both cases, the mirror withdraws its state.
 /// - **Without readers** the driver continues until it is dropped or [closed](Self::closer).
 ///
 /// # When a read of the store fails

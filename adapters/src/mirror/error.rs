@@ -32,9 +32,9 @@ use crate::{EndReason, MAX_REVISION, Revision, Selector, WatchError};
 pub enum MirrorError<E> {
     /// The reader failed with this error.
     Read(E),
-    /// The read is too old: the events between it and the watcher are no longer available. A read
-    /// at `at_least` or later succeeds. A read at `oldest - 1` or later succeeds as long as the
-    /// history keeps its events.
+    /// The read is too old: the changes between its revision and the watcher's position are no longer available. A
+    /// read at `at_least` or later succeeds. A read at `oldest - 1` or later succeeds as long as the history still
+    /// has the events from `oldest` on.
     Stale {
         /// The revision of the read.
         revision: Revision,
@@ -219,9 +219,9 @@ impl From<WatchError> for WatchStateError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum MirrorEnd {
-    /// The watcher ended, or the mirror was closed. If the watcher ended, every earlier event has been
-    /// applied. The exception is [`SourceReset`](EndReason::SourceReset), after which the mirror no
-    /// longer reloads to make up for a lag.
+    /// The watcher ended, or the mirror was closed. If the watcher ended, every earlier event has been applied. The
+    /// exception is [`SourceReset`](EndReason::SourceReset): after a reset, the mirror cannot reload the events of a
+    /// lag, because the store may already hold the restored state.
     Watch(EndReason),
     /// The driver was dropped.
     Dropped,

@@ -71,8 +71,9 @@ pub trait SnapshotReader {
 
     /// The store's current state, if it keeps one [in memory](Snapshot::apply). This must not block.
     ///
-    /// A mirror of all of its keys then takes this state instead of applying events, so the two remain one copy.
-    /// Mirrors that decode or keep past views apply events. Default: `None`.
+    /// If the mirror's selector matches every key in this snapshot, the mirror uses the snapshot as its view instead
+    /// of applying events. The store and the mirror then share one copy of the data. A mirror that decodes values or
+    /// keeps past views always applies events. Default: `None`.
     fn in_memory(&self) -> Option<Snapshot> {
         None
     }

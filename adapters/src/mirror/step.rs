@@ -35,9 +35,9 @@ pub enum Step {
         /// The revision that readers see now.
         revision: Revision,
     },
-    /// Events were missed, and readers keep their current state. The next step reloads from the store.
-    /// If the lag [heals](Lagged::heals) and the state was not read inside it, the next step applies
-    /// the healing transaction instead.
+    /// Events were missed, and readers keep their current state. The next step reloads from the store. If the lag
+    /// [heals](Lagged::heals), the next step applies the healing transaction instead, unless the mirror has read the
+    /// store at one of the lag's revisions.
     Lagged(Lagged),
     /// The mirror reloaded after a lag, and readers see the new state.
     Resynced {

@@ -138,8 +138,11 @@ impl<T> View<T> {
         self.len() == 0
     }
 
-    /// The keys that the store cannot read at this revision, such as those of a dropped table. The view has their last
-    /// known entries. Their watchers get a lag when that begins and ends, before any later change.
+    /// The keys that the store cannot read at this revision, such as those of a dropped table.
+    ///
+    /// The view keeps the last known entries of these keys, so those entries may be out of date. Watchers of the keys
+    /// get a lag when the keys become unreadable, and another when they become readable again. Each lag arrives
+    /// before any later change.
     ///
     /// ```
     /// # use kvwatch::mirror::View;
