@@ -1,11 +1,14 @@
-//! Followed stores, such as etcd, SQLite or another kvwatch server, behind one life cycle.
+//! Stores that other programs write, such as etcd, SQLite or another kvwatch server, behind one interface.
 //!
-//! A *follower* reads the store, and hands what it has read to a [`Sink`]. Consumers get a [`Source`], which outlives
-//! each hub, and tells whether its data is current. This module needs no runtime.
+//! A *follower* is the thread or task that reads the store's changes, and hands them to a [`Sink`]. Consumers get a
+//! [`Source`], which has the current hub, and tells whether its data is current. After a restore of the store, the
+//! source continues with a new hub. This module needs no runtime.
 //!
-//! A live source has everything that its store committed more than [`stale_after`](Freshness::stale_after) ago. The
-//! follower must keep [proving](Sink::fresh) that, so a slow or stuck follower turns stale without its own help. A
-//! timer thread runs only while somebody waits for the status of such a source.
+//! The follower regularly [proves](Sink::fresh) that it has caught up with the store. The last proof gives the source
+//! its *age*: at an age of 3 s, the source has every commit from more than 3 s ago. The source is *live* only while
+//! its age is within a *bound*, [`stale_after`](Freshness::stale_after). A slow or stuck follower thus makes the
+//! source *stale* without having to report anything. A timer thread watches the age, but runs only while somebody
+//! waits for the status to change.
 //!
 //! ```
 //! use kvwatch::source::{Sink, Status, Update};
@@ -24,26 +27,29 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! | at the store | [`Status`] | watchers | a [`SourceMirror`] |
+//! | what happens | [`Status`] | watchers | a [`SourceMirror`] |
 //! | --- | --- | --- | --- |
-//! | it is unreachable | stale | wait | keeps its state |
-//! | it is further ahead than the bound | stale, and [only behind](Status::is_behind) | get changes late | follows late |
-//! | it refuses the follower | refused | wait | keeps its state |
-//! | it no longer has missed changes | live | get a lag | reads the state, or applies the difference |
-//! | it was restored or replaced | stale, then live | end with [`SourceReset`](crate::EndReason::SourceReset) | reads the new state |
+//! | the store is unreachable | stale | wait | keeps its state |
+//! | the source's age exceeds the bound, but nothing has failed | stale, and [only behind](Status::is_behind) | get changes late | follows late |
+//! | the store denies the follower access | refused | wait | keeps its state |
+//! | the store no longer has changes that the follower missed | live | get a lag | reads the state, or applies the difference |
+//! | the store was restored or replaced | stale, then live | end with [`SourceReset`](crate::EndReason::SourceReset) | reads the new state |
 //! | the source is closed, or cannot continue | ended | end | keeps its state |
 //!
 //! # Rules for followers
 //!
-//! 1. **Not knowing is not an answer.** A failed read is never "compacted", a lag, an empty state or a refusal. Report
-//!    it with [`Sink::failed`], and try again.
-//! 2. **The first attempt fails fast, and later ones wait.** Create the sink once the store has answered. From then
-//!    on, only the store itself can [refuse](Sink::refused). A proxy's 404 or login page is an outage.
-//! 3. **One recovery.** In doubt, read the state again and publish the [difference](Update::Resync), or report a
-//!    [lag](Update::Lost).
-//! 4. **Stale is visible.** Whatever serves a source tells probes and clients when it is not live.
-//! 5. **Doubtful data is not published.** Stale data is old, but never wrong.
-//! 6. **One life cycle.** Whatever opens a source again is [itself a source](Sink::from_origin).
+//! 1. **Report a failed read as a failure.** Call [`Sink::failed`], and try again. Never conclude from a failed read
+//!    that changes were compacted or missed, that the store is empty, or that access is denied.
+//! 2. **Fail fast when opening, and retry afterwards.** Create the sink only once the store has responded. From then
+//!    on, report a [refusal](Sink::refused) only if it comes from the store itself. A proxy's 404 or login page is an
+//!    outage.
+//! 3. **Recover in one way.** If you may have missed changes, read the state again and publish the
+//!    [difference](Update::Resync), or report a [lag](Update::Lost).
+//! 4. **Show when data is stale.** A server that serves a source must tell its health checks and clients when the
+//!    source is not live.
+//! 5. **Publish only data that you are sure of.** The data of a stale source may be old, but must never be wrong.
+//! 6. **Reopen a store behind the same handle.** Code that opens a store again should use [`Sink::from_origin`], so
+//!    that consumers keep one [`Source`] with one status.
 
 mod freshness;
 mod handle;

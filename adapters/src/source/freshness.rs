@@ -8,10 +8,13 @@ const CLOCK_JUMP: Duration = Duration::from_secs(1);
 /// Proofs that are closer than this fraction of their bound need not be told apart.
 const STEPS_PER_BOUND: u32 = 32;
 
-/// A time before which a source has every commit of its store, and the age at which the source turns stale.
+/// A proof that a source has every commit that its store made before a certain time.
 ///
-/// A follower notes the time, asks the store for its newest position, publishes up to that position, and then passes
-/// the noted time to [`Sink::fresh`](super::Sink::fresh).
+/// The time since then is the source's [age](Self::age). The proof also holds a *bound*,
+/// [`stale_after`](Self::stale_after): the age above which the source is stale.
+///
+/// A follower notes the time with [`now`](Self::now), asks the store for its newest position, publishes up to that
+/// position, and then passes the noted time to [`Sink::fresh`](super::Sink::fresh).
 ///
 /// ```
 /// use kvwatch::source::Freshness;

@@ -16,8 +16,9 @@ use crate::{Hub, Revision, Selector};
 
 /// A followed store: its current hub, its status and its state.
 ///
-/// It is cheap to clone, works on any thread and executor, and keeps nothing open: the source ends with its driver or
-/// client. Drivers and clients hand it out through their method `source`.
+/// It is cheap to clone, and works on any thread and executor. You get it from the method `source` of a driver or
+/// client, such as SQLite's driver or the HTTP client. The source ends when that driver or client is dropped, even if
+/// clones of this handle still exist.
 ///
 /// ```
 /// use kvwatch::source::Source;
@@ -152,7 +153,10 @@ impl Source {
         self.shared.state.wait(other).await
     }
 
-    /// The source's age and its bound. `None` if the follower gives no proof: its status is then only a claim.
+    /// The source's age, and the age above which it is stale.
+    ///
+    /// Returns `None` if the follower does not [prove](super::Sink::fresh) that it has caught up. The source then
+    /// stays live until the follower reports a problem, even if the follower is stuck.
     ///
     /// ```
     /// # use kvwatch::source::{Freshness, Sink, Update};
@@ -168,9 +172,11 @@ impl Source {
         self.shared.freshness()
     }
 
-    /// The freshness of a consumer that has applied the changes of `hub` up to `revision`, such as a derived source.
+    /// The freshness of a consumer that has applied the changes of `hub` up to `revision`, such as a mirror or a
+    /// source that is built on this one.
     ///
-    /// Returns `None` if the consumer has not reached any proof, or `hub` has ended.
+    /// Each proof of freshness belongs to the revision that the hub had at the time. This returns the newest proof at
+    /// or below `revision`. It returns `None` if there is no such proof, or if `hub` has ended.
     ///
     /// ```
     /// # use kvwatch::source::{Freshness, Sink, Update};
@@ -191,8 +197,8 @@ impl Source {
         is_current.then_some(freshness)
     }
 
-    /// Waits until the [freshness](Self::freshness) differs from `known`, and returns it. Steps below 1/32 of the
-    /// bound may not wake the task.
+    /// Waits until the [freshness](Self::freshness) differs from `known`, and returns it. A new proof might not wake
+    /// the task if it lowers the age by less than 1/32 of `stale_after`.
     ///
     /// Cancel safe: it only waits.
     ///
@@ -234,9 +240,12 @@ impl Source {
         self.shared.state.read(|state| state.reader.clone())
     }
 
-    /// The bytes that a later run needs beside a bookmark to resume, such as etcd's cursor. Most sources have none.
+    /// The bytes that a later run needs in addition to a bookmark to resume, such as etcd's cursor. Most sources have
+    /// none.
     ///
-    /// The proof covers every event that a watcher has received. Take the bookmark first, and store the proof first.
+    /// These bytes are unrelated to a proof of [freshness](Self::freshness). They cover every event that a watcher
+    /// has received so far, and must be at least as new as the bookmark that you resume from. Therefore, get the
+    /// bookmark before you call this method. If you save the two separately, save these bytes first.
     ///
     /// ```
     /// # use kvwatch::source::{Sink, Status, Update};

@@ -25,8 +25,9 @@ const LONGEST_REST: Duration = Duration::from_secs(10);
 
 /// The current state of some keys of a [`Source`], across outages and restores: from [`Source::mirror`].
 ///
-/// After a restore, readers keep the last state until the new one is read. Its revision may be lower:
-/// [`View::bookmark`] tells the two apart. The handle is cheap to clone. Dropping the last clone ends the driver.
+/// After a restore, readers keep the last state until the new one is read. The new state may have a lower revision,
+/// so compare the epochs in [`View::bookmark`] to tell the two states apart. The handle is cheap to clone. Dropping
+/// the last clone ends the driver.
 ///
 /// ```
 /// use kvwatch::source::Source;
@@ -148,8 +149,11 @@ impl SourceMirror {
         self.mirror()?.view()
     }
 
-    /// The source's status, except that it is stale while the state is being read or cannot be read, or the mirror's
-    /// own [age](Self::freshness) exceeds the bound. Without a driver, it is ended.
+    /// The status of the mirrored data.
+    ///
+    /// This is the source's status, with two exceptions. It is stale while the state is being read or cannot be read,
+    /// and while the mirror's own [age](Self::freshness) exceeds `stale_after`. It is ended once the driver is
+    /// dropped.
     ///
     /// ```
     /// # use kvwatch::mirror::{Snapshot, SnapshotRequest};
@@ -192,7 +196,8 @@ impl SourceMirror {
         }
     }
 
-    /// The age of the state and its bound: the newest proof of the source that the mirror has caught up with.
+    /// The age of the mirrored state, and the age above which it is stale. It comes from the source's newest proof of
+    /// freshness whose changes the mirror has applied.
     ///
     /// ```
     /// # use kvwatch::source::SourceMirror;
@@ -223,16 +228,20 @@ impl SourceMirror {
         status.error().filter(is_of_a_read).cloned()
     }
 
-    /// The mirror that readers see now, to wait for revisions of its hub. It ends with that hub.
+    /// The [`Mirror`] behind this handle, for example to wait for a revision. It belongs to one hub, and ends with
+    /// that hub. After a restore, call this method again.
     ///
-    /// Returns `None` only if mirroring began between two hubs, until the first state is read.
+    /// Returns `None` only if mirroring began after one hub had ended and before the next one started, and no state
+    /// has been read yet.
     #[must_use]
     pub fn mirror(&self) -> Option<Mirror> {
         self.shared().state.read(|state| state.mirror.clone())
     }
 
-    /// Blocks until readers see a mirror that has a state and is not `known`. Returns `None` after `timeout`, or once
-    /// the driver has ended.
+    /// Blocks until this handle has a [`Mirror`] that has read its state and is not `known`. Returns `None` after
+    /// `timeout`, or once the driver has ended.
+    ///
+    /// Pass `None` to wait for the first state. Pass the previous mirror to wait for the state after a restore.
     ///
     /// ```
     /// # use kvwatch::mirror::{Snapshot, SnapshotRequest};
@@ -333,8 +342,8 @@ impl SourceMirrorDriver {
         }));
     }
 
-    /// The async version of [`run`](Self::run), with the runtime's `sleep`. The reads of some sources, such as SQLite,
-    /// block: give those a thread.
+    /// The async version of [`run`](Self::run), with the runtime's `sleep`. Some sources, such as SQLite, block the
+    /// thread while they read. For those, call `run` on a thread instead.
     ///
     /// ```
     /// # use kvwatch::source::{Source, SourceMirror};

@@ -8,10 +8,12 @@ use super::status::{SourceError, Status};
 use crate::thread_waker::race;
 
 impl Sink {
-    /// Starts a source that shows the hub of `origin`, and outlives it. Dropping the sink closes its origin.
+    /// Starts a source that exposes the hub of another source, its *origin*, and can later switch to a new origin.
+    /// Dropping the sink closes the current origin.
     ///
-    /// Use it to open a store again, for example with new credentials, while consumers keep one handle. Their watchers
-    /// end with each origin, and [`hub_after`](Source::hub_after) and mirrors continue with the next one.
+    /// Use it to open a store again, for example with new credentials, while consumers keep one handle. Their
+    /// watchers end when an origin ends. [`hub_after`](Source::hub_after) and mirrors then continue with the next
+    /// origin.
     ///
     /// ```
     /// use kvwatch::source::{Sink, Source};
@@ -59,7 +61,8 @@ impl Sink {
         sink
     }
 
-    /// Takes over the hub, the reader, the proofs and the status of `origin`. End the previous origin's hub first.
+    /// Switches to a new origin, and takes over its hub, its reader, its freshness, its [`proof`](Source::proof) and
+    /// its status. End the previous origin's hub first.
     ///
     /// ```
     /// # use kvwatch::{Builder, source::Sink};
@@ -80,13 +83,13 @@ impl Sink {
         self.pass_on(origin);
     }
 
-    /// Passes the origin's status and freshness on, until the adopted hub ends. The source is not live afterwards.
-    /// Without an origin, it returns at once.
+    /// Copies the origin's status and freshness to this source, until the origin's hub ends. The source is not live
+    /// afterwards. Without an origin, it returns at once.
     ///
-    /// It does not return when a consumer closes the source. Wait for [`closed`](Self::closed) beside it, as the example of
-    /// [`from_origin`](Self::from_origin) does.
+    /// It does not return when a consumer closes the source. Wait for [`closed`](Self::closed) at the same time, as
+    /// the example of [`from_origin`](Self::from_origin) does.
     ///
-    /// Cancel safe. While it does not run, the source ages.
+    /// Cancel safe. While this future is not polled, the source gets no new proofs of freshness, so its age grows.
     pub async fn forward(&mut self) {
         let source = self.source();
         let Some(origin) = source.origin() else {

@@ -6,10 +6,14 @@ use super::freshness::Freshness;
 
 const CAPACITY: usize = 64;
 
-/// The probes of a follower whose stream has not reached their positions yet.
+/// A queue of probes, each of which becomes a proof of freshness once the follower reaches its position.
 ///
-/// With only one probe at a time, a steady delay would show as up to twice itself. The queue is bounded: when it is
-/// full, it thins out the older probes, which can only overstate the age.
+/// In a *probe*, a follower notes the time, and asks the store for its newest position. Once the follower has
+/// published up to that position, it passes the noted time to [`Sink::fresh`](super::Sink::fresh).
+///
+/// The queue lets a follower start a probe while earlier ones still wait. With only one probe at a time, a follower
+/// that is always 3 s late would report an age of up to 6 s. The queue is bounded: when it is full, it drops some of
+/// the older probes. The reported age can then be too high, but never too low.
 ///
 /// ```
 /// use kvwatch::source::{Freshness, Probes};

@@ -27,7 +27,8 @@ pub enum Update {
     Transactions(Vec<(Revision, Vec<Change>)>),
     /// The difference between the published state and the state at this revision. See [`Publisher::resync`].
     ///
-    /// Watchers get a lag only if it skips a revision. At the next revision, it is an ordinary transaction.
+    /// Watchers get a healing lag for the revisions that this update skips. If it skips none, it is an ordinary
+    /// transaction.
     Resync(Revision, Vec<Change>),
     /// The changes up to this revision are unknown. See [`Publisher::lost`].
     Lost(Revision),
@@ -112,8 +113,11 @@ impl Sink {
 
     /// Sets the reader for mirrors, which clone it for each read. Without one, their reads fail.
     ///
-    /// The reader must fail rather than return a state of another history than the current hub's. It may hold the
-    /// [`Source`]: once the sink is dropped, mirrors that start later get a reader that fails.
+    /// If the store was restored or replaced since the current hub started, the reader must fail instead of returning
+    /// the new state.
+    ///
+    /// The reader may hold a clone of the [`Source`] without leaking it, because dropping the sink removes the reader
+    /// from the source. Mirrors that start after that get a reader that always fails.
     ///
     /// ```
     /// # use kvwatch::mirror::{Snapshot, SnapshotRequest};
@@ -158,7 +162,7 @@ impl Sink {
         self.publisher.as_mut()
     }
 
-    /// Publishes an update. Blocks while the engine's ingress is full.
+    /// Publishes an update. Blocks while the publisher's queue is full.
     ///
     /// ```
     /// # use kvwatch::source::{Sink, Status, Update};
@@ -266,7 +270,8 @@ impl Sink {
         publisher.start_reset();
     }
 
-    /// Sets the source's [`proof`](Source::proof). Call it before publishing the events that it covers.
+    /// Sets the bytes that [`Source::proof`] returns, which a later run needs in order to resume. Call it before
+    /// publishing the events that these bytes cover.
     ///
     /// ```
     /// # use kvwatch::source::{Sink, Status, Update};
@@ -285,9 +290,12 @@ impl Sink {
 
     /// Proves that the hub has everything that the store committed before the noted time. It is cheap.
     ///
-    /// From now on, a live source is stale whenever its last proof is older than its bound. `None` withdraws the proof,
-    /// for a store that cannot give one. A proof ends no outage: call [`live`](Self::live) after it. Between a reset and
-    /// the next start, it has no effect.
+    /// From now on, a live source turns stale whenever its last proof is older than that proof's
+    /// [`stale_after`](Freshness::stale_after). If the store cannot give a proof, pass `None`: the source then has no
+    /// age.
+    ///
+    /// A proof does not end an outage, so call [`live`](Self::live) after it. Between an [`Update::Reset`] and the
+    /// next [`Update::Start`], this call has no effect.
     ///
     /// ```
     /// # use kvwatch::source::{Freshness, Sink, Update};
@@ -316,7 +324,8 @@ impl Sink {
 
     /// Reports that the source follows its store, and has caught up. It is cheap to call again.
     ///
-    /// Without a [proof](Self::fresh), this claim never expires. Between a reset and the next start, it has no effect.
+    /// Without a [proof](Self::fresh), the source stays live until the follower reports a problem, even if the
+    /// follower is stuck. Between an [`Update::Reset`] and the next [`Update::Start`], this call has no effect.
     ///
     /// ```
     /// # use kvwatch::source::{Sink, Status, Update};
@@ -340,8 +349,9 @@ impl Sink {
 
     /// Reports an outage, and returns the delay before the next attempt. A refused source stays refused.
     ///
-    /// The delay doubles until the source has been live for a second, or an attempt advances the hub by transactions
-    /// alone. Up to half of it is left out at random, so that the followers of a restarted store do not return together.
+    /// The delay doubles with each failure. It starts over once the source has been live for a second, or once an
+    /// attempt has published new revisions with only [`Update::Transactions`]. Each delay is shortened by up to half
+    /// at random, so that the followers of a restarted store do not all reconnect at once.
     ///
     /// ```
     /// # use kvwatch::source::{Sink, Status, Update};
@@ -363,9 +373,11 @@ impl Sink {
         self.fail(status, is_passed_on)
     }
 
-    /// Reports that the store answers, but that the source is not current yet. This ends a refusal.
+    /// Reports that the store responds, but that the source is not current yet. The source becomes stale, even if it
+    /// was refused before.
     ///
-    /// It counts as no failure. Pass [`Behind`](super::Behind) if the source is only late.
+    /// This does not count as a failure for the backoff. Pass [`Behind`](super::Behind) as the reason if nothing has
+    /// failed and the source is only late.
     ///
     /// ```
     /// # use kvwatch::source::{Sink, Status, Update};

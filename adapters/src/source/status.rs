@@ -25,7 +25,7 @@ use std::time::Instant;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Status {
-    /// The source follows its store. If it has an [age](super::Source::freshness), that is within its bound.
+    /// The source follows its store. If it has an [age](super::Source::freshness), that age is at most `stale_after`.
     Live,
     /// The store is unreachable, or the source is catching up. It recovers without help.
     #[non_exhaustive]
@@ -110,9 +110,11 @@ impl fmt::Display for Status {
     }
 }
 
-/// The reason for which a source is stale although nothing has failed: it may lack changes that are older than its bound.
+/// The reason for which a source is stale although nothing has failed: its [age](super::Source::freshness) exceeds
+/// `stale_after`.
 ///
-/// Load makes a source late. Do not add to that load by ending streams or reading the state again.
+/// The usual cause is heavy load. Do not react by ending streams or reading the state again, because that adds to the
+/// load.
 ///
 /// ```
 /// # use kvwatch::{Builder, source::{Behind, Sink}};
