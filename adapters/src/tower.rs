@@ -6,9 +6,8 @@
 //! sees its own writes, and never a state older than one it has seen before. The token is opaque:
 //! clients keep the latest one and send it with each request.
 //!
-//! The engines of all these servers must count alike: each commit has the same revision on all of them. Give them the
-//! same [`Builder::epoch`](crate::Builder::epoch), or let them follow one server over HTTP. A token from an unknown epoch
-//! may come from another server or predate a restore, so a request waits only 2 seconds for its revision.
+//! Each commit must have the same revision on all these servers. Give their engines the same
+//! [`Builder::epoch`](crate::Builder::epoch), or let them follow one server over HTTP.
 //!
 //! ```
 //! use http::{Request, Response};
@@ -53,11 +52,20 @@
 //! | none | the mirror's current state, once it has loaded |
 //! | from this store | a state at the token's revision or a later one |
 //! | from an earlier epoch of its [`Lineage`](crate::Lineage) | a state with the client's writes that have survived |
-//! | from an unknown epoch | a state at the token's revision, if the hub reaches it within 2 seconds. Otherwise the current state: the client's earlier writes may be gone. If a hub that follows over HTTP is cut off from its store, also behind relays, the request waits up to 2 seconds for it, and then gets 503 Service Unavailable |
-//! | anything else | 400 Bad Request |
+//! | from an unknown epoch | a state at the token's revision if the hub reaches it within 2 seconds, and otherwise the current state |
+//! | not a valid token | 400 Bad Request |
 //!
-//! A hub that follows over HTTP notices a connection that has died silently only after two heartbeats. Until then, a
-//! token of a restarted server counts as one from an unknown epoch.
+//! A token from an unknown epoch may come from another server, whose write is about to arrive. It may also predate a
+//! restore, so that its revision never comes. The request therefore waits only 2 seconds, and **the state that it
+//! then gets may lack the client's earlier writes.**
+//!
+//! A hub that follows over HTTP cannot check an unknown epoch while it is disconnected from its store, or while a
+//! relay between them is disconnected. The request then waits up to 2 seconds for a reconnect, and otherwise gets 503
+//! Service Unavailable.
+//!
+//! If a connection dies silently, the hub notices that only after two missed heartbeats. If the followed server
+//! restarts during that time, a request with one of its new tokens gets no 503. It is handled as the table says for
+//! an unknown epoch.
 //!
 //! Once the mirror has ended, every request gets 503 Service Unavailable, with or without a token,
 //! because the remaining state only grows staler. The wait for a revision has no timeout, so wrap the
