@@ -51,7 +51,7 @@ use crate::{Bookmark, Event, PrevValue, RecvError, Watcher};
 pub struct DecodedEvent<T> {
     /// The event as it was published.
     pub event: Event,
-    /// The decoded value. `None` if the key was deleted, or if its value no longer passes.
+    /// The decoded value. `None` if the key was deleted, or if the function now returns `None` for its value.
     pub value: Option<T>,
 }
 
@@ -63,11 +63,13 @@ pub struct DecodedEvent<T> {
 ///
 /// # Filtering
 ///
-/// If the function returns `None`, this watcher treats the key as absent. When a key's value stops
-/// passing, the watcher reports the key once without a value, as if it were deleted, and then stays
-/// silent until a value passes again. To detect that transition, it also applies the function to the
-/// previous value, so watch with [`prev_value`](crate::WatchOptions::prev_value). If the store provides
-/// no previous values, the watcher may report a key without a value more often than necessary.
+/// If the function returns `None`, this watcher treats the key as absent. When the result for a key changes from
+/// `Some` to `None`, the watcher reports the key once without a value, as if it were deleted. It then stays silent
+/// about the key until the function returns `Some` again.
+///
+/// To detect that change, the watcher also applies the function to the previous value, so watch with
+/// [`prev_value`](crate::WatchOptions::prev_value). If the store provides no previous values, the watcher may report
+/// a key without a value more often than necessary.
 ///
 /// ```
 /// # use kvwatch::{Builder, Change, WatchOptions, WatcherExt};

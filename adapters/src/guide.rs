@@ -27,11 +27,14 @@
 //! | transaction | changes that share one revision; watchers receive them together |
 //! | revision | the number of a transaction. Revisions increase. A store that skips numbers sets [`sparse_revisions`](crate::Builder::sparse_revisions) |
 //! | event | a change with its revision, as a watcher receives it |
-//! | ingress | the bounded queue between the publisher and the dispatcher |
-//! | dispatch | to put an event into the queue of each watcher that matches it |
+//! | the publisher's queue | the bounded queue in which published changes wait until they are dispatched. Options and metrics call it the *ingress* |
+//! | dispatch | to add an event to the history, and to the queue of each watcher that matches it |
 //! | history | the newest events, in memory, for watchers that fall behind or start in the past |
 //! | behind | catching up from the history, after the watcher's queue overflowed |
 //! | lag | events that a watcher can no longer get. It receives a [`Lagged`](crate::Lagged) in their place |
+//! | healing lag | a lag after which the next transaction has the net effect of the missed events |
+//! | in doubt | said of a write that began but was not published, so that the engine cannot tell whether the store has committed it |
+//! | replay source | the store's own log, from which watchers read events that the history no longer has |
 //! | compacted | removed from the history, and from the store's own log if there is one |
 //! | epoch | the identity of the history that revisions refer to. A restored backup gets a new epoch |
 //! | bookmark | an epoch and a revision: the position from which a consumer resumes |

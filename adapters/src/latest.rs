@@ -118,15 +118,16 @@ impl Latest {
         }
     }
 
-    /// The revision up to which this consumer is complete. For every key, the last event up to that
-    /// revision has been received, reported as missed, or replaced by a pending later event. A watch
-    /// that starts at the next revision misses nothing. Progress never decreases. Like
-    /// [`Watcher::bookmark`], it stays before a lag that [heals](Lagged::heals) until the healing
-    /// transaction is delivered.
+    /// The revision after which another watch can resume without missing the newest event of any key.
     ///
-    /// Another node of the store may have skipped such a pending event with a
-    /// [`Publisher::resync`](crate::Publisher::resync). A consumer that resumes on that node must
-    /// therefore read the store after a lag, even if the lag heals.
+    /// For every key, the last event up to that revision has been received, reported as missed, or replaced by a
+    /// later event that is still to be delivered. Progress never decreases. Like [`Watcher::bookmark`], it stays
+    /// before a lag that [heals](Lagged::heals) until the healing transaction is delivered.
+    ///
+    /// **If you resume on another node of the store, read the store after a lag, even if the lag heals.** Because
+    /// events were replaced, your copy may differ from the store's state at this revision. The other node may have
+    /// skipped the replacing event with a [`Publisher::resync`](crate::Publisher::resync), whose difference repairs
+    /// only an exact copy of that state.
     ///
     /// ```
     /// use kvwatch::{Builder, Change, Selector, WatcherExt};

@@ -13,15 +13,21 @@
 //!
 //! | name | meaning |
 //! | --- | --- |
-//! | `kvwatch_events_published_total`, `_dropped_total`, `_dispatched_total`, `_queued_total` | events since the start |
+//! | `kvwatch_events_published_total` | events published, including those that a lossy publish dropped |
+//! | `kvwatch_events_dropped_total` | events that a lossy publish dropped |
+//! | `kvwatch_events_dispatched_total` | events dispatched |
+//! | `kvwatch_events_queued_total` | events queued for watchers, counted once per watcher |
 //! | `kvwatch_transactions_published_total` | transactions since the start |
 //! | `kvwatch_lags_total`, `kvwatch_cancelled_total` | lags reported; watchers ended by an overflow |
-//! | `kvwatch_replay_reads_total`, `_failures_total` | reads of the store's own log |
+//! | `kvwatch_replay_reads_total`, `kvwatch_replay_failures_total` | all reads, and failed reads, of the store's own log |
 //! | `kvwatch_revision`, `kvwatch_dispatched_revision` | the last published and the last dispatched revision |
-//! | `kvwatch_watchers`, `kvwatch_watchers_behind` | registered watchers; those catching up from the history, or before a lag |
+//! | `kvwatch_watchers` | registered watchers |
+//! | `kvwatch_watchers_behind` | watchers that are catching up from the history, or have a lag in their queue |
 //! | `kvwatch_lag_revisions` | how far the slowest watcher is behind the publisher |
-//! | `kvwatch_history_events`, `_bytes`, `_oldest_revision` | the history |
-//! | `kvwatch_ingress_messages`, `_capacity` | the queue from the publisher to the dispatcher |
+//! | `kvwatch_history_events`, `kvwatch_history_bytes` | the size of the history |
+//! | `kvwatch_history_oldest_revision` | the oldest revision in the history |
+//! | `kvwatch_ingress_messages` | publish calls that wait in the *ingress*, which is the publisher's queue |
+//! | `kvwatch_ingress_capacity` | the maximum number of publish calls in that queue |
 //!
 //! Each metric has a `hub` label, which distinguishes the hubs of a process. [`record_mirror`] and
 //! [`record_subscription`] export the following metrics, with the labels `mirror` and `subscription`:

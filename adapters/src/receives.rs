@@ -71,9 +71,12 @@ macro_rules! impl_receives {
                     .expect("a wait without a deadline completes")
             }
 
-            /// Receives the next item, like `Watcher::try_recv`: it finds every published event, and waits for no
-            /// publish. A state from a mirror is available once that mirror has applied it. A task that waits in
-            /// [`poll_recv`](Self::poll_recv) is still woken for the following item.
+            /// Receives the next item without waiting for a publish. Like `Watcher::try_recv`, it finds every
+            /// published event.
+            ///
+            /// If the item is a state from a mirror, it is available only once that mirror has applied it. This call
+            /// keeps the waker of an earlier [`poll_recv`](Self::poll_recv), which is still woken for the following
+            /// item.
             ///
             /// # Errors
             /// `Empty` if no item is available, and the errors of [`recv`](Self::recv).
@@ -132,9 +135,9 @@ macro_rules! impl_receives {
                 .await
             }
 
-            /// Polls for the next item. If none is available, the waker from the most recent call is
-            /// woken when one arrives. A blocking receive in between replaces that waker. A poll that
-            /// yields to other tasks wakes it immediately.
+            /// Polls for the next item. If none is available, the waker from the most recent call is woken when one
+            /// arrives. A blocking receive in between replaces that waker. A poll may also return `Pending` only to
+            /// let other tasks run, and then wakes its own task immediately.
             ///
             /// Cancel safe: an item is removed only by the call that returns it.
             ///
@@ -154,14 +157,18 @@ macro_rules! impl_receives {
                 $crate::receives::items(self, Self::watcher)
             }
 
-            /// The position from which a later watch resumes. Every change up to it was received or
-            /// reported as missed. In the middle of a transaction it stays before that transaction, so
-            /// the first part is delivered again. If you store a copy of the data with its bookmark, do
-            /// so only right after the bookmark has moved, because a restore may remove a half-applied
-            /// transaction.
+            /// The position from which a later watch resumes. Every change up to it was received or reported as
+            /// missed.
             ///
-            /// If the receiver starts with a state and has not delivered that yet, every hub refuses
-            /// this bookmark.
+            /// In the middle of a transaction, the bookmark stays before that transaction, so a later watch delivers
+            /// the whole transaction again.
+            ///
+            /// If you save a copy of the data with its bookmark, do so only right after the bookmark has moved. At
+            /// other times, the copy may hold half of a transaction. If a restore of the store then undoes that
+            /// transaction, the bookmark is still valid, and those changes stay in your copy.
+            ///
+            /// A receiver that starts with a state has no position until it has delivered that state. Until then,
+            /// this returns a bookmark that every hub refuses.
             #[must_use]
             pub fn bookmark(&self) -> $crate::Bookmark {
                 self.position()

@@ -160,9 +160,9 @@ impl<P: Positions> Subscription<P> {
     /// Resumes the subscription with this name, or begins a new one if there is none. The start
     /// position in `options` applies only to a new subscription.
     ///
-    /// A position that is 100 store restarts old is rewritten under the current epoch. This lets a
-    /// subscription that acknowledges nothing outlive the 1,000 epochs of a
-    /// [`Lineage`](crate::Lineage).
+    /// A [`Lineage`](crate::Lineage) remembers only the epochs of the store's last 1,000 starts. If the stored
+    /// position is at least 100 starts old, this call rewrites it under the current epoch. A subscription that
+    /// acknowledges nothing for a long time can thus still resume.
     ///
     /// # Errors
     /// [`Position`](SubscribeError::Position) if the position cannot be read or written, and
@@ -287,16 +287,20 @@ impl<P: Positions> Subscription<P> {
         })
     }
 
-    /// Acknowledges all received events and lags, even within a transaction. Only your own [`Positions`] can differ:
-    /// without [`store_partial`](Positions::store_partial), a partly received transaction is delivered again in full.
+    /// Acknowledges all received events and lags, even in the middle of a transaction.
+    ///
+    /// If you implement [`Positions`] yourself and leave out [`store_partial`](Positions::store_partial), only whole
+    /// transactions are acknowledged. A partly received transaction is then delivered again in full.
     ///
     /// With `RedbPositions`, calling this inside a write transaction of the same database deadlocks.
     /// Use `RedbPositions::store_in` to store the position in that transaction.
     ///
     /// Each call after an event costs a synced write, so acknowledge in batches when there are many events. The first
-    /// call within a transaction can cost two.
-    /// Also call it periodically while no event arrives, so that the position keeps up with the store
-    /// and older history can be discarded.
+    /// call in the middle of a transaction can cost two writes: the position, and the acknowledged part of the
+    /// transaction.
+    ///
+    /// Also call it periodically while no event arrives, so that the position keeps up with the store and older
+    /// history can be discarded.
     ///
     /// The call blocks the thread: [`FilePositions`] syncs to disk twice. In a task, call it where blocking
     /// is allowed, such as in tokio's `spawn_blocking`.
