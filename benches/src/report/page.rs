@@ -77,7 +77,7 @@ pub(super) fn speed(rows: &[Row], machine: &str) -> String {
          If all cores are busy, kvwatch's p99 latency can reach milliseconds where a channel's stays at microseconds.\n\
          *Direct* is a map of tokio channels, to which the writer sends by itself. *Broadcast* is tokio's channel, and *bus* is a crate for broadcasts.\n\
          The *router* is d-engine's design: a task forwards events to a channel per watcher.\n\
-         Two busy tokio workers take only 10,000 wakes per second from other threads, so *direct* waits as long as kvwatch. [Give the watchers a runtime of their own](docs/library/guarantees.md#a-thread-wakes-tasks-on-a-busy-tokio-runtime).\n\
+         Two busy tokio workers accept only about 10,000 wakes per second from other threads. More wakes queue up, which causes the long latency on a busy runtime, for *direct* as for kvwatch. [Give the watchers a runtime of their own](docs/library/guarantees.md#a-thread-wakes-tasks-on-a-busy-tokio-runtime).\n\
          [Benchmarks](docs/{FILE}) has more rows.\n",
         summary::render_short(rows, |peer| !CHANNELS.contains(&peer)),
     )
