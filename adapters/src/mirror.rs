@@ -60,15 +60,22 @@
 //! or reload, and the view's revision never goes backwards. The driver applies all available events
 //! together, so not every revision gets its own view.
 //!
-//! If the engine assigns the revisions, the store may count ahead of it, for example after a commit that published
-//! nothing. The mirror therefore gives a read at most the revision that the hub had before it, and applies the events
-//! since then before it shows the view. That view is newer than its revision if the read has a commit whose publish is
-//! still to come, or if the mirror lags again during the read. Publish each commit before the next one begins: if two
-//! commits wait in a queue during a read, the mirror briefly shows the first one's values over the second one's.
+//! These promises are exact if the store passes its own revision to each publish. The mirror trusts the revision of a
+//! read from the first call of `publish_transactions` on. With a source, a `Committer`, sparse revisions or a
+//! [`Replay`](crate::Replay) source, it does so from the start. Otherwise, if a mirror may read during the engine's first
+//! commit, call `publish_transactions(publishing::Entries::new())` once at the start. That call publishes nothing, and
+//! declares that the store has its own revisions.
 //!
-//! For exact revisions, pass the store's revision to each publish. The mirror trusts the store's numbers from the first
-//! call of `publish_transactions` on. If a mirror may start during the engine's first commit, call
-//! `publish_transactions(publishing::Entries::new())` before. Sources, committers, sparse revisions and a [`Replay`](crate::Replay) source are trusted from the start.
+//! If the engine assigns the revisions, as with `publish`, the two counters can differ. For example, a commit that
+//! publishes nothing leaves the store at 8 and the hub at 7. Trusting a read at 8 would skip the event that the engine
+//! numbers 8. The mirror therefore takes that read as revision 7, the hub's revision before the read, and applies every
+//! later event. It loses no change, but has two costs:
+//!
+//! - A view can be newer than its revision says: the read may contain a commit whose publish is still to come. A state
+//!   watcher then gets that change twice, first in the state and then as an event. A view is also newer than its revision
+//!   if the mirror lags again while it reads.
+//! - If a read contains two commits that are both still unpublished, the first one's events briefly undo the second one's
+//!   changes to the same keys. To avoid that, publish each commit before the next one begins.
 //!
 //! A view is a persistent map: a change copies only the path to its key. Taking a view costs a short
 //! lock and a reference count. Readers and the driver never wait for each other's work.

@@ -50,9 +50,9 @@ const STORE_BEHIND: Backoff = Backoff::new(Duration::from_millis(10), Duration::
 /// how often, or leave that to [`run_retrying`](Self::run_retrying). The same applies to a read that is
 /// too old, or older than the current view: see [`MirrorError`].
 ///
-/// If the store stays below the last revision of a lag, as a slow replica does, [`run`](Self::run) does not return.
-/// It reads again after pauses of up to 2 s, and [`Mirror::health`] reports the error meanwhile. In
-/// [`run_async`](Self::run_async), a short-lived thread times each pause.
+/// After a lag, a read must contain the missed revisions. If the store does not have them yet, as with a slow replica,
+/// [`run`](Self::run) does not return. It reads again after pauses of up to 2 s, and [`Mirror::health`] reports the
+/// error meanwhile. In [`run_async`](Self::run_async), a short-lived thread times each pause.
 ///
 /// ```
 /// use kvwatch::mirror::{Mirror, Snapshot, SnapshotRequest};

@@ -186,8 +186,8 @@ impl SnapshotRequest {
     /// revision. A replica may have to wait for it. An older read succeeds only if the history or the
     /// [`Replay`](crate::Replay) source still holds the events after it.
     ///
-    /// A store that is read through a replica must publish under its own revisions. Otherwise it may count ahead of the
-    /// engine, and an old read then looks like a current one.
+    /// A store that is read through a replica must publish under its own revisions. Otherwise its revisions may be
+    /// higher than the engine's. An old read then looks like a current one, and the mirror misses the changes that it lacks.
     #[must_use]
     pub fn at_least(&self) -> Revision {
         self.at_least

@@ -39,7 +39,7 @@ use crate::error::{Entries, PublishError};
 ///
 /// | next comes | watchers get |
 /// | --- | --- |
-/// | a publish that the engine numbers | a lag, which uses up a revision |
+/// | a publish that the engine numbers | a lag, which takes a revision of its own. After revision 1, the lag is 2 and the publish gets 3. If the write has not committed, the engine now counts ahead of the store, and mirrors report that their reads are too old |
 /// | the same, with a [`Replay`](crate::Replay) source | the end [`EndReason::Unpublished`], because the engine cannot know the log's next revision |
 /// | a publish of the store's own revision | a lag if it skips a number, even with sparse revisions |
 /// | [`Publisher::lost`] with the store's last revision | a lag if that revision is unpublished |
