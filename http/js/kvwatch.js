@@ -625,7 +625,7 @@ function encodeRows({ table, where, last }) {
     throw new TypeError('"last" needs a table and a positive integer: write { table: "posts", last: 50 }');
   }
   if (where && !table) {
-    warn('the option "where" is ignored without "table": add it, or use key, prefix or range');
+    throw new TypeError('"where" needs a table: write { table: "todos", where: { user_id: 7 } }');
   }
   for (const [name, value] of [where ?? []].flat().flatMap(Object.entries)) {
     if (value === undefined) {

@@ -116,13 +116,35 @@ test("warns about input that selects nothing, and continues", async (t) => {
     warn.mock.resetCalls();
     return text;
   };
-  assert.match(await warnings("", { where: { id: 1 } }), /"where".*prefix/);
   assert.match(await warnings("", { table: "t", where: { id: undefined } }), /"id".*undefined/);
   assert.match(await warnings("", { after: "e-1" }), /"after"/);
   assert.match(await warnings("?prefix=a", {}), /query.*prefix/);
   assert.match(await warnings("", { range: ["a", "b"] }), /from/);
   assert.match(await warnings("", { prefix: 7 }), /string/);
   assert.equal(await warnings("", { prefix: "a", key: [Uint8Array.of(1)], range: { from: "" }, parse: String }), "");
+});
+
+test("refuses where without a table", async (t) => {
+  const { url, requests } = await serve(t, ...Array(3).fill(stay(hello() + state(1))));
+  const mistake = { name: "TypeError", message: /"where" needs a table/ };
+  const where = { id: 1 };
+  const [refused, map] = [new LiveMap(url, { table: undefined, where }), new LiveMap(url)];
+  t.after(() => [refused, map].forEach((opened) => opened.close()));
+  await assert.rejects(refused.ready, mistake);
+  await assert.rejects(take(1, watch(url, { where, state: true })), mistake);
+  await map.ready;
+  await assert.rejects(map.select({ prefix: "a", where }), mistake);
+  assert.deepEqual([refused.status, map.status, requests.length], ["closed", "live", 1]);
+});
+
+test("ignores options that are undefined", async (t) => {
+  const { url, requests } = await serve(t, ...Array(2).fill(stay(hello() + state(1))));
+  const unset = { table: undefined, where: undefined, last: undefined };
+  const map = new LiveMap(url, unset);
+  t.after(() => map.close());
+  await map.ready;
+  await map.select({ ...unset, prefix: "a" });
+  assert.deepEqual(requests.map((request) => /rows=|prefix=a/.exec(request.url)?.[0]), [undefined, "prefix=a"]);
 });
 
 test("names rows by their table and columns", async (t) => {
