@@ -207,6 +207,49 @@ function spellReal(real) {
 }
 
 /**
+ * Wraps the integers of a JSON text that a number would round.
+ * @param {string} text
+ * @param {(digits: string) => string} wrap
+ */
+function wrapLargeIntegers(text, wrap) {
+  if (!/\d{16}/.test(text)) {
+    return text;
+  }
+  let isInString = false;
+  return text.replace(/\\.|"|-?\d[\d.eE+-]*/g, (token) => {
+    isInString = isInString !== (token === '"');
+    const isLarge = !isInString && /^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token));
+    return isLarge ? wrap(token) : token;
+  });
+}
+
+/**
+ * Parses a row without loss. Integers beyond 2^53 become a `bigint`, and blobs a `Uint8Array`.
+ * @template [T=Row] The type of your table's rows. Nothing checks it at run time.
+ * @param {Bytes} value
+ * @returns {T}
+ */
+function parseRow(value) {
+  const text = typeof value === "string" ? value : new TextDecoder("utf-8", { fatal: true }).decode(value);
+  const json = JSON.parse(wrapLargeIntegers(text, (digits) => `{"integer":"${digits}"}`));
+  const row = { ...json };
+  for (const column of Object.keys(row)) {
+    if (row[column] !== null && typeof row[column] === "object") {
+      row[column] = parseCell(row[column]);
+    }
+  }
+  return row;
+}
+
+/** @param {any} cell */
+function parseCell(cell) {
+  if ("integer" in cell) {
+    return BigInt(cell.integer);
+  }
+  return "real" in cell ? Number(cell.real.replace("inf", "Infinity")) : fromBase64(cell.blob ?? cell.text);
+}
+
+/**
  * Returns the names and types of the columns to convert, by their table's prefix.
  * @param {Record<string, Record<string, string>>} tables
  */
@@ -225,12 +268,35 @@ function convertColumns(row, columns = []) {
     const text = row?.[name];
     if (typeof text === "string") {
       try {
-        row[name] = type.endsWith("[]") ? parseArray(text, type.slice(0, -2)) : JSON.parse(text);
+        row[name] = type.endsWith("[]") ? parseArray(text, type.slice(0, -2)) : parseJson(text);
       } catch {
       }
     }
   }
   return row;
+}
+
+/**
+ * Like `JSON.parse`, but integers beyond 2^53 become a `bigint`.
+ * @param {string} text
+ */
+function parseJson(text) {
+  const value = JSON.parse(text);
+  const quoted = wrapLargeIntegers(text, (digits) => `"${digits}"`);
+  return quoted === text ? value : restoreIntegers(value, JSON.parse(quoted));
+}
+
+/** @type {(rounded: any, quoted: any) => unknown} */
+function restoreIntegers(rounded, quoted) {
+  if (typeof rounded === "number" && typeof quoted === "string") {
+    return BigInt(quoted);
+  }
+  if (rounded !== null && typeof rounded === "object") {
+    for (const key of Object.keys(rounded)) {
+      rounded[key] = restoreIntegers(rounded[key], quoted[key]);
+    }
+  }
+  return rounded;
 }
 
 /**
@@ -302,7 +368,7 @@ function parseElement(text, type) {
       return fromHex(text.slice(2));
     case "json":
     case "jsonb":
-      return JSON.parse(text);
+      return parseJson(text);
     default:
       return text;
   }
@@ -313,45 +379,6 @@ function expectSyntax(isValid) {
   if (!isValid) {
     throw new SyntaxError("the text is not an array of this type");
   }
-}
-
-/**
- * Wraps the integers of a JSON text that a number would round.
- * @param {string} text
- */
-function wrapLargeIntegers(text) {
-  let isInString = false;
-  return text.replace(/\\.|"|-?\d[\d.eE+-]*/g, (token) => {
-    isInString = isInString !== (token === '"');
-    const isLarge = !isInString && /^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token));
-    return isLarge ? `{"integer":"${token}"}` : token;
-  });
-}
-
-/**
- * Parses a row without loss. Integers beyond 2^53 become a `bigint`, and blobs a `Uint8Array`.
- * @template [T=Row] The type of your table's rows. Nothing checks it at run time.
- * @param {Bytes} value
- * @returns {T}
- */
-function parseRow(value) {
-  const text = typeof value === "string" ? value : new TextDecoder("utf-8", { fatal: true }).decode(value);
-  const json = JSON.parse(/\d{16}/.test(text) ? wrapLargeIntegers(text) : text);
-  const row = { ...json };
-  for (const column of Object.keys(row)) {
-    if (row[column] !== null && typeof row[column] === "object") {
-      row[column] = parseCell(row[column]);
-    }
-  }
-  return row;
-}
-
-/** @param {any} cell */
-function parseCell(cell) {
-  if ("integer" in cell) {
-    return BigInt(cell.integer);
-  }
-  return "real" in cell ? Number(cell.real.replace("inf", "Infinity")) : fromBase64(cell.blob ?? cell.text);
 }
 
 /** One version of a row. */

@@ -94,6 +94,26 @@ test("text that does not parse stays text", async (t) => {
   assert.deepEqual(map.table("a").rows.map(({ list }) => list), texts);
 });
 
+/** Returns the values that a typed map makes of these texts. */
+async function convert(t, type, ...texts) {
+  const rows = texts.map((v, nth) => put(`a/${nth}`, JSON.stringify({ v })));
+  const { map } = await open(t, { typed: true }, stay(greet(1, { types: { tag: "1", tables: { a: { v: type } } } }) + state(1, ...rows)));
+  return map.table("a").rows.map(({ v }) => v);
+}
+
+test("large integers in JSON become bigints", async (t) => {
+  const id = 1234567890123456789n;
+  const values = await convert(t, "jsonb", `{"id": ${id}, "a": [null, {"b": -${id}}]}`, `${id}`, "[9007199254740992]");
+  assert.deepEqual(values, [{ id, a: [null, { b: -id }] }, id, [2n ** 53n]]);
+  assert.deepEqual(await convert(t, "json[]", `{"[${id}]"}`), [[[id]]]);
+});
+
+test("other JSON stays as JSON.parse returns it", async (t) => {
+  const digits = "1234567890123456789";
+  const texts = ["[1.5, 7, -0, 9007199254740991, 1e30]", `[0.${digits}, ${digits}.5]`, `{"integer": "${digits}", "${digits}": "\\" ${digits}"}`];
+  assert.deepEqual(await convert(t, "json", ...texts, `[0${digits}]`), [...texts.map((text) => JSON.parse(text)), `[0${digits}]`]);
+});
+
 test("new types apply to the rows held", async (t) => {
   const types = (type) => ({ tag: type, tables: { a: { v: type }, b: { v: "json" } } });
   const first = greet(1, { types: types("text") }) + state(1, put("a/1", '{"v":"[1]"}'), put("b/1", '{"v":"[2]"}'));

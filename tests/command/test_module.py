@@ -89,6 +89,7 @@ class PostgresTest(Maps, teams.PostgresTeams):
     def test_json_and_arrays_become_values(self):
         columns = [
             ("jsonb", """'{"blob": [1, null]}'""", {"blob": [1, None]}),
+            ("jsonb", "'[1234567890123456789, 1.5, 7]'", ["bigint 1234567890123456789", 1.5, 7]),
             ("text", "'{a}'", "{a}"),
             ("text[]", r"""ARRAY['a', 'b c', NULL, 'NULL', '', '"\{,}']""", ["a", "b c", None, "NULL", "", r'"\{,}']),
             ("varchar(9)[]", "'{}'", []),

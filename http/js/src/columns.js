@@ -2,6 +2,7 @@
 
 import { fromHex } from "./bytes.js";
 import { tablePrefix } from "./keys.js";
+import { wrapLargeIntegers } from "./row.js";
 
 /**
  * Returns the names and types of the columns to convert, by their table's prefix.
@@ -22,13 +23,37 @@ export function convertColumns(row, columns = []) {
     const text = row?.[name];
     if (typeof text === "string") {
       try {
-        row[name] = type.endsWith("[]") ? parseArray(text, type.slice(0, -2)) : JSON.parse(text);
+        row[name] = type.endsWith("[]") ? parseArray(text, type.slice(0, -2)) : parseJson(text);
       } catch {
         // The text stays: the row may be older than a migration, and SQLite enforces no type.
       }
     }
   }
   return row;
+}
+
+/**
+ * Like `JSON.parse`, but integers beyond 2^53 become a `bigint`.
+ * @param {string} text
+ */
+function parseJson(text) {
+  const value = JSON.parse(text);
+  // The column may hold any JSON, so no marker is safe. A second copy has these integers as strings instead.
+  const quoted = wrapLargeIntegers(text, (digits) => `"${digits}"`);
+  return quoted === text ? value : restoreIntegers(value, JSON.parse(quoted));
+}
+
+/** @type {(rounded: any, quoted: any) => unknown} */
+function restoreIntegers(rounded, quoted) {
+  if (typeof rounded === "number" && typeof quoted === "string") {
+    return BigInt(quoted);
+  }
+  if (rounded !== null && typeof rounded === "object") {
+    for (const key of Object.keys(rounded)) {
+      rounded[key] = restoreIntegers(rounded[key], quoted[key]);
+    }
+  }
+  return rounded;
 }
 
 /**
@@ -101,7 +126,7 @@ function parseElement(text, type) {
       return fromHex(text.slice(2));
     case "json":
     case "jsonb":
-      return JSON.parse(text);
+      return parseJson(text);
     default:
       return text;
   }

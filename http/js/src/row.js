@@ -6,14 +6,18 @@ import { fromBase64 } from "./bytes.js";
 /**
  * Wraps the integers of a JSON text that a number would round.
  * @param {string} text
+ * @param {(digits: string) => string} wrap
  */
-function wrapLargeIntegers(text) {
+export function wrapLargeIntegers(text, wrap) {
+  if (!/\d{16}/.test(text)) {
+    return text;
+  }
   let isInString = false;
   // A pattern for a whole string would overflow the stack on a long one.
   return text.replace(/\\.|"|-?\d[\d.eE+-]*/g, (token) => {
     isInString = isInString !== (token === '"');
     const isLarge = !isInString && /^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token));
-    return isLarge ? `{"integer":"${token}"}` : token;
+    return isLarge ? wrap(token) : token;
   });
 }
 
@@ -25,7 +29,7 @@ function wrapLargeIntegers(text) {
  */
 export function parseRow(value) {
   const text = typeof value === "string" ? value : new TextDecoder("utf-8", { fatal: true }).decode(value);
-  const json = JSON.parse(/\d{16}/.test(text) ? wrapLargeIntegers(text) : text);
+  const json = JSON.parse(wrapLargeIntegers(text, (digits) => `{"integer":"${digits}"}`));
   // The spread gives any other JSON the form of a row too.
   const row = { ...json };
   for (const column of Object.keys(row)) {
