@@ -301,7 +301,7 @@ export class LiveMap<T = Bytes, Typed extends boolean = boolean> extends LiveMap
     }) | undefined);
     /** @type {Status | "closed"} "closed" is final: after `close`, a refusal, or an exception in `parse`. */
     status: Status | "closed";
-    /** @type {any} Why the map is not live, if something has failed: an `Error`, or whatever your function has thrown. */
+    /** @type {any} Why the map is not live, or why `select` still lacks a new token: an `Error`, or whatever your function has thrown. */
     error: any;
     /** @type {string | undefined} The position of the content. */
     bookmark: string | undefined;
@@ -362,6 +362,8 @@ export class LiveMap<T = Bytes, Typed extends boolean = boolean> extends LiveMap
      *
      * Resolves once the map and its tables' snapshots have the rows of this call, or of a later one. If the server refuses
      * the selectors, it rejects, and the map keeps its old ones.
+     *
+     * If the token function fails, the rows are those of the previous token. The map then sets `error`, and asks until it has a token.
      * @param {string | Selector | readonly (string | Selector)[]} selectors A string is the name of a table.
      * @returns {Promise<void>}
      */

@@ -791,7 +791,7 @@ function backOff(failures, signal, events) {
 }
 
 /**
- * Waits until a visitor should check for a login again.
+ * Waits until a visitor should check for a login again, or a map should ask again for the token of `select`.
  * @param {number} checks
  * @param {number} waited
  * @param {AbortSignal} signal
@@ -1250,6 +1250,50 @@ class Resume {
   }
 }
 
+/** The rows may belong to the wrong tenant, so the map reports the error and keeps asking for a token. It fires `change` for each new error. */
+class Fallback extends EventTarget {
+  /** @type {unknown} Why the map lacks the token. It is `undefined` if no token is missing. */
+  error;
+  /** How often the map has waited to ask again, on all connections. */
+  retries = 0;
+  /** The number of calls of `select` that the missing token must serve. */
+  #selects = 0;
+
+  get isActive() {
+    return this.error !== undefined;
+  }
+
+  /**
+   * @param {number} selects
+   * @param {unknown} error
+   */
+  begin(selects, error) {
+    this.#selects = selects;
+    this.#report(error);
+  }
+
+  /** @param {unknown} error Why a retry has failed. */
+  noteFailure(error) {
+    if (this.isActive) {
+      this.#report(error);
+    }
+  }
+
+  /** @param {Credential | undefined} credential The map has its rows. That ends the fallback, unless the credential is too old. */
+  noteRows(credential) {
+    if (this.isActive && credential?.token && credential.selects >= this.#selects) {
+      this.retries = 0;
+      this.#report(undefined);
+    }
+  }
+
+  /** @param {unknown} error */
+  #report(error) {
+    this.error = error;
+    this.dispatchEvent(new Event("change"));
+  }
+}
+
 /** A bookmark is valid only for its keys, so each selection has its own position. */
 class Selection {
   /** @type {string | undefined} The starts of the windows, from the last state. */
@@ -1312,6 +1356,7 @@ class Selections extends EventTarget {
   count = 0;
   /** How many of them the token of the wanted selection serves, because it was asked for after them. */
   served = 0;
+  fallback = new Fallback();
   #options;
   #beforeResolve;
   /** @type {Selection | undefined} */
@@ -2212,6 +2257,7 @@ async function* follow(connection, session, overlap) {
     } else {
       yield update;
     }
+    selections.fallback.noteRows(connection.credential);
     selections.reach(selection);
     tokenCheck ??= checkToken(connection, session).catch(() => {});
     if (needed === undefined) {
@@ -2251,19 +2297,28 @@ function* finishBacklog(update, { state }, status, signal) {
 
 /**
  * Serves the calls of `select` that are newer than the connection's token. Waiting for each would starve a map that scrolls.
+ * If the token function has failed for a call, it then asks the function again until the map has the rows of a new token.
  * @param {Connection} connection
  * @param {Session} session
  */
 async function checkToken({ signal, credential, selection }, session) {
-  const { selections } = session;
+  const { selections, tokens } = session;
+  const { fallback } = selections;
   while (selections.needsToken && !signal.aborted) {
     const { count } = selections;
-    const { token } = await session.token("optional", signal);
+    const latest = await session.token("optional", signal);
     selections.served = count;
-    if (token === credential?.token) {
+    if (latest.token === credential?.token) {
+      fallback.noteRows(latest);
       selections.reach(selection);
     } else {
       selections.reload();
+    }
+  }
+  while (fallback.isActive && !signal.aborted) {
+    await waitForLogin(fallback.retries++, 0, signal);
+    if (fallback.isActive && !signal.aborted) {
+      tokens.retryForSelect();
     }
   }
 }
@@ -2524,6 +2579,8 @@ class RefreshLimit {
 /** A call that takes longer is reported, in milliseconds. It may take as long as a user's login, so it never expires. */
 const TOKEN_OVERDUE = 5000;
 
+const noTokenError = () => new Error("the token function has returned no token: the rows are those of the previous token");
+
 class Tokens {
   /** The start of the latest call. */
   calledAt = 0;
@@ -2648,14 +2705,37 @@ class Tokens {
    * @param {AbortSignal} signal
    */
   async forSelect(signal) {
+    const selects = this.#selections?.count ?? 0;
     const call = this.#call(false);
     const outcome = await this.#waitFor(call, this.#isSlow ? 0 : TOKEN_OVERDUE, signal);
     if (outcome === "overdue") {
       this.#isSlow = true;
-      call.end.then(() => this.#takeLateToken(), () => {});
+      this.#fallBack(selects, new Error("the token function is slow: the rows are those of the previous token"));
+      this.#takeLateToken(call);
       return this.usable;
     }
-    return outcome === "token" ? this.#last : this.revert();
+    if (outcome === "token") {
+      return this.#last;
+    }
+    this.#fallBack(selects, await call.end.then(noTokenError, (error) => error ?? noTokenError()));
+    return this.revert();
+  }
+
+  /**
+   * @param {number} selects
+   * @param {unknown} error
+   */
+  #fallBack(selects, error) {
+    if (this.streamed.token) {
+      this.#selections?.fallback.begin(selects, error);
+    }
+  }
+
+  /** Asks again for the token that `select` has missed. A running call may be a login dialog, which must not open twice. */
+  retryForSelect() {
+    if (!this.#running) {
+      this.#takeLateToken(this.#call());
+    }
   }
 
   /**
@@ -2739,9 +2819,18 @@ class Tokens {
     }
   }
 
-  #takeLateToken() {
+  /** @param {TokenCall} call Its token loads the rows again, unless the stream has the same token. */
+  async #takeLateToken(call) {
+    try {
+      await call.end;
+    } catch (error) {
+      this.#selections?.fallback.noteFailure(error ?? noTokenError());
+      return;
+    }
     if (this.isUntried(this.usable.token)) {
       this.#selections?.reload();
+    } else {
+      this.#selections?.fallback.noteRows(this.usable);
     }
   }
 
@@ -2762,6 +2851,7 @@ class Tokens {
     const wasRefused = this.#isRefused;
     this.calledAt = performance.now();
     const due = this.calledAt + TOKEN_OVERDUE;
+    let hasSettled = false;
     const call = async () => {
       try {
         const token = await (typeof options.token === "function" ? options.token({ refused }) : options.token);
@@ -2772,6 +2862,7 @@ class Tokens {
           this.#onToken?.(this.#last);
         }
       } finally {
+        hasSettled = true;
         this.#isSlow &&= performance.now() >= due;
         this.#due = performance.now() + TOKEN_OVERDUE;
         if (number === this.#startedCalls) {
@@ -2780,8 +2871,9 @@ class Tokens {
       }
     };
     this.#due = due;
-    this.#running = { end: call(), calls };
-    return this.#running;
+    const started = { end: call(), calls };
+    this.#running = hasSettled ? undefined : started;
+    return started;
   }
 }
 
@@ -3015,6 +3107,7 @@ class Session {
         return "select";
       }
       this.selections.revert(error);
+      this.selections.fallback.noteFailure(error);
       return "revert";
     }
     if (error instanceof RefusedError && !this.#canRetry(error)) {
@@ -3308,9 +3401,11 @@ class LiveMap extends ChangeTarget {
   #closer = new AbortController();
   /** @type {Status | undefined} The status of a new connection. It applies once the content belongs to that connection. */
   #awaited;
+  /** @type {unknown} Why the last connection has failed. */
+  #failure;
   /** @type {Status | "closed"} "closed" is final: after `close`, a refusal, or an exception in `parse`. */
   status = "connecting";
-  /** @type {any} Why the map is not live, if something has failed: an `Error`, or whatever your function has thrown. */
+  /** @type {any} Why the map is not live, or why `select` still lacks a new token: an `Error`, or whatever your function has thrown. */
   error;
   /** @type {string | undefined} The position of the content. */
   bookmark;
@@ -3337,6 +3432,7 @@ class LiveMap extends ChangeTarget {
     super();
     this.#content = new Content(parse, typed);
     this.#selections = new Selections({ ...options, after: undefined }, () => this.#tables?.publish());
+    this.#selections.fallback.addEventListener("change", () => this.#publishStatus(this.status));
     this.subscribe = this.subscribe.bind(this);
     this.getSnapshot = this.getSnapshot.bind(this);
     /** @type {Promise<void>} Resolves after the first state. Rejects if the map is closed before. */
@@ -3413,6 +3509,13 @@ class LiveMap extends ChangeTarget {
    */
   #setStatus(status, error) {
     this.#awaited = undefined;
+    this.#failure = error;
+    this.#publishStatus(status);
+  }
+
+  /** @param {Status | "closed"} status */
+  #publishStatus(status) {
+    const error = status === "closed" ? this.#failure : (this.#failure ?? this.#selections.fallback.error);
     if (this.status !== "closed" && (this.status !== status || this.error !== error)) {
       [this.status, this.error] = [status, error];
       this.#snapshot &&= Object.freeze({ ...this.#snapshot, status, error });
@@ -3533,6 +3636,8 @@ class LiveMap extends ChangeTarget {
    *
    * Resolves once the map and its tables' snapshots have the rows of this call, or of a later one. If the server refuses
    * the selectors, it rejects, and the map keeps its old ones.
+   *
+   * If the token function fails, the rows are those of the previous token. The map then sets `error`, and asks until it has a token.
    * @param {string | Selector | readonly (string | Selector)[]} selectors A string is the name of a table.
    * @returns {Promise<void>}
    */

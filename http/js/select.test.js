@@ -143,7 +143,7 @@ for (const [name, failure] of Object.entries({ throws: () => Promise.reject(new 
     const { map, token, requests } = await open(t, stay(FULL), refuse(405), LAST);
     token.mockImplementation(failure);
     await map.select("a");
-    assert.deepEqual([tokensOf(requests), token.callCount(), map.error], [["token", "token", "token"], 2, undefined]);
+    assert.deepEqual([tokensOf(requests), token.callCount(), map.status], [["token", "token", "token"], 2, "live"]);
   });
 }
 

@@ -75,6 +75,22 @@ class SqliteTest(Maps, teams.SqliteTeams):
         self.assertLess(self.restart("DELETE FROM settings WHERE name = '5a'", "UPDATE settings SET value = 1 WHERE name = '9a'"), 300)
         self.assertEqual(run("const { get } = map.table('settings'); return [map.size, get('5a'), get('9a').value]"), [999, None, 1])
 
+    def test_select_gets_the_new_user_after_a_failure(self):
+        self.commit("INSERT INTO tasks VALUES(1, 1, 'ours'), (2, 2, 'theirs')", "INSERT INTO members(id, user_id, project_id) VALUES(1, 7, 1), (2, 8, 2)")
+        self.open_map(*self.flags(teams.RULES), token=teams.token(sub="7"))
+        seen = run("""
+            const [url, first, second] = args;
+            const results = [() => first, () => Promise.reject(new Error("down"))];
+            const other = new map.constructor(url, { typed: true, token: () => (results.shift() ?? (() => second))() });
+            const look = () => [other.status, other.error?.message, ...other.table("tasks").rows.map((row) => row.tag)];
+            await other.ready;
+            await other.select("tasks");
+            const before = look();
+            if (other.error) await new Promise((resolve) => other.subscribe(() => other.error || resolve()));
+            return [before, look()];
+        """, self.server.url, teams.token(sub="7"), teams.token(sub="8"))
+        self.assertEqual(seen, [["live", "down", "ours"], ["live", None, "theirs"]])
+
     def test_finds_each_row_by_its_primary_key(self):
         texts = ["", "7", "07", "-0", "'7'", "'", "a,b/%2C", "NULL", "x'00'", "1.5", "1.50", "1e16", "1e5", "inf", "NaN", "é\n", "9" * 20]
         keys = [*texts, 7, -7, 2**63 - 1, 1.5, 2.0, 1e16, 1e300, 1.5e-7, 0.0001, float("-inf"), b"", b"\0\xff"]

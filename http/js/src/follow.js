@@ -87,6 +87,7 @@ export async function* follow(connection, session, overlap) {
     } else {
       yield update;
     }
+    selections.fallback.noteRows(connection.credential);
     selections.reach(selection);
     // It rejects when the connection ends. The next request then asks for the token.
     tokenCheck ??= checkToken(connection, session).catch(() => {});
@@ -128,19 +129,28 @@ function* finishBacklog(update, { state }, status, signal) {
 
 /**
  * Serves the calls of `select` that are newer than the connection's token. Waiting for each would starve a map that scrolls.
+ * If the token function has failed for a call, it then asks the function again until the map has the rows of a new token.
  * @param {Connection} connection
  * @param {Session} session
  */
 async function checkToken({ signal, credential, selection }, session) {
-  const { selections } = session;
+  const { selections, tokens } = session;
+  const { fallback } = selections;
   while (selections.needsToken && !signal.aborted) {
     const { count } = selections;
-    const { token } = await session.token("optional", signal);
+    const latest = await session.token("optional", signal);
     selections.served = count;
-    if (token === credential?.token) {
+    if (latest.token === credential?.token) {
+      fallback.noteRows(latest);
       selections.reach(selection);
     } else {
       selections.reload();
+    }
+  }
+  while (fallback.isActive && !signal.aborted) {
+    await waitForLogin(fallback.retries++, 0, signal);
+    if (fallback.isActive && !signal.aborted) {
+      tokens.retryForSelect();
     }
   }
 }

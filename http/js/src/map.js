@@ -72,9 +72,11 @@ export class LiveMap extends ChangeTarget {
   #closer = new AbortController();
   /** @type {Status | undefined} The status of a new connection. It applies once the content belongs to that connection. */
   #awaited;
+  /** @type {unknown} Why the last connection has failed. */
+  #failure;
   /** @type {Status | "closed"} "closed" is final: after `close`, a refusal, or an exception in `parse`. */
   status = "connecting";
-  /** @type {any} Why the map is not live, if something has failed: an `Error`, or whatever your function has thrown. */
+  /** @type {any} Why the map is not live, or why `select` still lacks a new token: an `Error`, or whatever your function has thrown. */
   error;
   /** @type {string | undefined} The position of the content. */
   bookmark;
@@ -101,6 +103,7 @@ export class LiveMap extends ChangeTarget {
     super();
     this.#content = new Content(parse, typed);
     this.#selections = new Selections({ ...options, after: undefined }, () => this.#tables?.publish());
+    this.#selections.fallback.addEventListener("change", () => this.#publishStatus(this.status));
     this.subscribe = this.subscribe.bind(this);
     this.getSnapshot = this.getSnapshot.bind(this);
     /** @type {Promise<void>} Resolves after the first state. Rejects if the map is closed before. */
@@ -182,6 +185,13 @@ export class LiveMap extends ChangeTarget {
    */
   #setStatus(status, error) {
     this.#awaited = undefined;
+    this.#failure = error;
+    this.#publishStatus(status);
+  }
+
+  /** @param {Status | "closed"} status */
+  #publishStatus(status) {
+    const error = status === "closed" ? this.#failure : (this.#failure ?? this.#selections.fallback.error);
     if (this.status !== "closed" && (this.status !== status || this.error !== error)) {
       [this.status, this.error] = [status, error];
       this.#snapshot &&= Object.freeze({ ...this.#snapshot, status, error });
@@ -302,6 +312,8 @@ export class LiveMap extends ChangeTarget {
    *
    * Resolves once the map and its tables' snapshots have the rows of this call, or of a later one. If the server refuses
    * the selectors, it rejects, and the map keeps its old ones.
+   *
+   * If the token function fails, the rows are those of the previous token. The map then sets `error`, and asks until it has a token.
    * @param {string | Selector | readonly (string | Selector)[]} selectors A string is the name of a table.
    * @returns {Promise<void>}
    */

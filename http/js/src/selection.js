@@ -1,5 +1,6 @@
 // The keys that a watch asks for, and its position in them.
 
+import { Fallback } from "./fallback.js";
 import { SELECTOR_OPTIONS, checkOptions, encodeKeys, encodeRows } from "./options.js";
 /** @import { Options, Selector } from "./types.js" */
 
@@ -65,6 +66,7 @@ export class Selections extends EventTarget {
   count = 0;
   /** How many of them the token of the wanted selection serves, because it was asked for after them. */
   served = 0;
+  fallback = new Fallback();
   #options;
   #beforeResolve;
   /** @type {Selection | undefined} */

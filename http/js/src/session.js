@@ -278,6 +278,7 @@ export class Session {
         return "select";
       }
       this.selections.revert(error);
+      this.selections.fallback.noteFailure(error);
       return "revert";
     }
     if (error instanceof RefusedError && !this.#canRetry(error)) {

@@ -39,6 +39,8 @@ import { startTimer, unlessAborted } from "./wait.js";
 /** A call that takes longer is reported, in milliseconds. It may take as long as a user's login, so it never expires. */
 const TOKEN_OVERDUE = 5000;
 
+const noTokenError = () => new Error("the token function has returned no token: the rows are those of the previous token");
+
 export class Tokens {
   /** The start of the latest call. */
   calledAt = 0;
@@ -163,17 +165,41 @@ export class Tokens {
    * @param {AbortSignal} signal
    */
   async forSelect(signal) {
+    const selects = this.#selections?.count ?? 0;
     const call = this.#call(false);
     const outcome = await this.#waitFor(call, this.#isSlow ? 0 : TOKEN_OVERDUE, signal);
     if (outcome === "overdue") {
       // The function hangs. Later calls of `select` do not wait for it, until one of their tokens comes in time. Otherwise each
       // step of scrolling would take 5 seconds. A late token may have other claims, so it loads the rows again.
       this.#isSlow = true;
-      call.end.then(() => this.#takeLateToken(), () => {});
+      this.#fallBack(selects, new Error("the token function is slow: the rows are those of the previous token"));
+      this.#takeLateToken(call);
       return this.usable;
     }
+    if (outcome === "token") {
+      return this.#last;
+    }
     // If the function throws or returns nothing, the provider may be down. The token of the last stream can still load the rows.
-    return outcome === "token" ? this.#last : this.revert();
+    this.#fallBack(selects, await call.end.then(noTokenError, (error) => error ?? noTokenError()));
+    return this.revert();
+  }
+
+  /**
+   * @param {number} selects
+   * @param {unknown} error
+   */
+  #fallBack(selects, error) {
+    // A visitor needs no token, and her map keeps checking for a login anyway.
+    if (this.streamed.token) {
+      this.#selections?.fallback.begin(selects, error);
+    }
+  }
+
+  /** Asks again for the token that `select` has missed. A running call may be a login dialog, which must not open twice. */
+  retryForSelect() {
+    if (!this.#running) {
+      this.#takeLateToken(this.#call());
+    }
   }
 
   /**
@@ -266,9 +292,18 @@ export class Tokens {
     }
   }
 
-  #takeLateToken() {
+  /** @param {TokenCall} call Its token loads the rows again, unless the stream has the same token. */
+  async #takeLateToken(call) {
+    try {
+      await call.end;
+    } catch (error) {
+      this.#selections?.fallback.noteFailure(error ?? noTokenError());
+      return;
+    }
     if (this.isUntried(this.usable.token)) {
       this.#selections?.reload();
+    } else {
+      this.#selections?.fallback.noteRows(this.usable);
     }
   }
 
@@ -291,6 +326,7 @@ export class Tokens {
     const wasRefused = this.#isRefused;
     this.calledAt = performance.now();
     const due = this.calledAt + TOKEN_OVERDUE;
+    let hasSettled = false;
     const call = async () => {
       try {
         const token = await (typeof options.token === "function" ? options.token({ refused }) : options.token);
@@ -303,6 +339,7 @@ export class Tokens {
           this.#onToken?.(this.#last);
         }
       } finally {
+        hasSettled = true;
         this.#isSlow &&= performance.now() >= due;
         this.#due = performance.now() + TOKEN_OVERDUE;
         if (number === this.#startedCalls) {
@@ -311,7 +348,9 @@ export class Tokens {
       }
     };
     this.#due = due;
-    this.#running = { end: call(), calls };
-    return this.#running;
+    const started = { end: call(), calls };
+    // A function that throws without a promise has settled already.
+    this.#running = hasSettled ? undefined : started;
+    return started;
   }
 }

@@ -62,7 +62,7 @@ export function backOff(failures, signal, events) {
 }
 
 /**
- * Waits until a visitor should check for a login again.
+ * Waits until a visitor should check for a login again, or a map should ask again for the token of `select`.
  * @param {number} checks
  * @param {number} waited
  * @param {AbortSignal} signal
