@@ -49,7 +49,8 @@ RULES = [
 ]
 SIGN_UP = "INSERT INTO users VALUES (:user, :name, :email) ON CONFLICT DO NOTHING"
 # kvwatch only reads, so the application still checks who may write.
-IS_MEMBER = "EXISTS (SELECT 1 FROM members WHERE project_id = :project AND user_id = :user)"
+MEMBERSHIP = "SELECT 1 FROM members WHERE project_id = :project AND user_id = :user"
+IS_MEMBER = f"EXISTS ({MEMBERSHIP})"
 ACTIONS = {
     "/create": ["INSERT INTO projects VALUES (:id, :value)", "INSERT INTO members VALUES (:id, :user)"],
     "/invite": [f"INSERT INTO members SELECT :project, :value WHERE {IS_MEMBER} ON CONFLICT DO NOTHING"],
@@ -71,18 +72,20 @@ def sign(claims: dict[str, Any], secret: str) -> str:
     return (message + b"." + encode(hmac.digest(secret.encode(), message, "sha256"))).decode()
 
 
-def execute(database: str, statements: list[str], parameters: dict[str, str]) -> None:
-    """Commits one transaction."""
+def execute(database: str, statements: list[str], parameters: dict[str, str]) -> bool:
+    """Commits one transaction. Returns whether its last statement has changed or found a row."""
+
+    def has_rows(cursor: Any) -> bool:
+        return bool(cursor.fetchall() if cursor.description else cursor.rowcount > 0)
+
     if "://" in database:
         import psycopg
 
         with psycopg.connect(database) as connection:
-            for statement in statements:
-                connection.execute(re.sub(r":(\w+)", r"%(\1)s::text", statement), parameters)
-    else:
-        with contextlib.closing(sqlite3.connect(database, timeout=60)) as file, file:
-            for statement in statements:
-                file.execute(statement, parameters)
+            cursors = [connection.execute(re.sub(r":(\w+)", r"%(\1)s::text", statement), parameters) for statement in statements]
+            return has_rows(cursors[-1])
+    with contextlib.closing(sqlite3.connect(database, timeout=60)) as file, file:
+        return has_rows([file.execute(statement, parameters) for statement in statements][-1])
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -112,14 +115,21 @@ class Handler(BaseHTTPRequestHandler):
         except (KeyError, TypeError, ValueError):
             self.send_error(HTTPStatus.BAD_REQUEST)
             return
+        if not parameters["value"].strip() and path not in ["/done", "/remove"]:
+            self.send_error(HTTPStatus.BAD_REQUEST)
+            return
         now = datetime.datetime.now(datetime.timezone.utc).isoformat(timespec="microseconds")  # noqa: UP017 (for Python before 3.11)
-        execute(self.options.database, statements, {**parameters, "user": user, "id": uuid.uuid4().hex, "now": now})
-        self.respond("")
+        parameters.update(user=user, id=uuid.uuid4().hex, now=now)
+        # A member's write may change nothing either, for example if a teammate has finished the same task.
+        if execute(self.options.database, statements, parameters) or execute(self.options.database, [MEMBERSHIP], parameters):
+            self.respond("")
+        else:
+            self.send_error(HTTPStatus.FORBIDDEN)
 
     def route(self) -> tuple[str, str]:
         """Returns the path and the user, who is empty for a visitor. A real application takes the user from its session."""
         url = urllib.parse.urlsplit(self.path)
-        return url.path, urllib.parse.parse_qs(url.query).get("user", [""])[0].lower()
+        return url.path, urllib.parse.parse_qs(url.query).get("user", [""])[0].strip().lower()
 
     def respond(self, text: str, kind: str = "text/plain") -> None:
         self.send_response(HTTPStatus.OK)

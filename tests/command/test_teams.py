@@ -133,16 +133,104 @@ class ExampleTest(CommandTest):
     def test_news_on_postgres(self):
         self.read_news(self.enterContext(Cluster("wal_level = logical")).url())
 
-    def open_example(self, database):
-        """Opens Eve's page, with a frame for Ann and one for Bob. Returns the server and its arguments."""
-        app = self.start(sys.executable, APP, database, self.directory / "secret", "--port", 0, "--lifetime", 3,
-                         "--kvwatch", f"http://127.0.0.1:{free_port()}")
-        command = shlex.split("".join(iter(app.line, "\n")).replace("\\\n", ""))[1:]
-        server = self.start(KVWATCH, *command)
-        server.line()
+    def test_a_double_click_removes_one_item(self):
+        self.open_garden()
+        for action, text in [("add", "Dig"), ("add", "Rake"), ("add", "Sow"), ("invite", "fay"), ("invite", "gus")]:
+            self.enter(action, text)
+        self.expect_items("Dig", "Rake", "Sow", "Eve", "fay", "gus")
+        for selector, left in [(".tasks button", "Rake Sow Eve fay gus"), (".team li:nth-child(2) button", "Rake Sow Eve gus")]:
+            # Equal widths put the next item's button under the pointer.
+            script("document.head.append(Object.assign(document.createElement('style'), { textContent: 'li span { display: inline-block; width: 5em }' }))")
+            x, y = script("const { x, y } = document.querySelector(arguments[0]).getBoundingClientRect(); return [x + 5, y + 5]", selector)
+            for count in [1, 2]:
+                for kind in ["mousePressed", "mouseReleased"]:
+                    browser().execute_cdp_cmd("Input.dispatchMouseEvent", {"type": kind, "x": x, "y": y, "button": "left", "clickCount": count})
+                self.expect_items(*left.split())
+        # Writes go out in order, so this one follows any write of a second click.
+        self.enter("invite", "hal")
+        self.expect_items("Rake", "Sow", "Eve", "gus", "hal")
+
+    def test_refused_writes_on_sqlite(self):
+        self.refuse_writes(self.directory / "to do.db")
+
+    def test_refused_writes_on_postgres(self):
+        self.refuse_writes(self.enterContext(Cluster("wal_level = logical")).url())
+
+    def test_the_page_waits_for_kvwatch(self):
+        command = self.start_app(self.directory / "to do.db")
+        self.enter("create", "Garden")
+        self.start(KVWATCH, *command)
+        self.expect_items("Eve")
+
+    def test_a_failed_save_keeps_the_text(self):
+        self.open_garden()
+        self.app.kill()
+        for action in ["add", "invite", "create", "post"]:
+            field = self.enter(action, "Rake")
+            eventually(lambda field=field: script("return document.querySelector('#error').textContent") and field.get_property("value") == "Rake")
+        self.assertEqual(script("return document.querySelector('.tasks').textContent"), "")
+
+    def test_refuses_names_of_only_spaces(self):
+        project = self.open_garden()
+        for action in ["add", "invite", "create", "post"]:
+            self.assertEqual(self.post(action, "eve", project, "  "), 400)
+            self.assertTrue(script("return arguments[0].validity.valueMissing", self.enter(action, "  ")))
+        self.assertEqual(self.post("create", "%20", project, "Shed"), 403)
+        self.enter("invite", " bob ")
+        self.expect_items("Eve", "bob")
+        self.assertEqual(script("return document.querySelector('#error').textContent"), "")
+
+    def refuse_writes(self, database):
+        project = self.open_garden(database)
+        # A member may repeat a write, although the second one changes nothing.
+        for user, status in [("ann", 403), ("eve", 200), ("eve", 200)]:
+            self.assertEqual([self.post(action, user, project, "bob") for action in ["add", "done", "invite", "remove"]], [status] * 4)
+        # Without kvwatch, the page still shows the project that Eve has left.
+        self.server.kill()
+        self.assertEqual(self.post("remove", "eve", project, "eve"), 200)
+        self.enter("add", "Rake")
+        shown = "return [document.querySelector('#error').textContent, document.querySelector('.tasks').textContent]"
+        eventually(lambda: script(shown) == ["Not saved: status 403", ""], lambda: script(shown))
+
+    def post(self, action, user, project, value):
+        request = "return (await fetch(args[0], { method: 'POST', body: JSON.stringify(args[1]) })).status"
+        return run(request, f"/{action}?user={user}", {"project": project, "value": value, "task": "1"})
+
+    def enter(self, action, text):
+        field = browser().find_element("css selector", f"[action='/{action}'] input")
+        field.send_keys(text + "\n")
+        return field
+
+    def expect_items(self, *texts):
+        shown = "return [...document.querySelectorAll('#status, li span')].map((item) => item.textContent)"
+        eventually(lambda: sorted(script(shown)) == sorted(["live", *texts]), lambda: script(shown))
+
+    def open_garden(self, database=None):
+        """Opens Eve's page with one project, and returns the project's id."""
+        self.server = self.start(KVWATCH, *self.start_app(database or self.directory / "to do.db"))
+        self.server.line()
+        browser().refresh()
+        self.expect_items()
+        self.enter("create", "Garden")
+        self.expect_items("Eve")
+        return script("return document.querySelector('section').id")
+
+    def start_app(self, database):
+        """Opens Eve's page without kvwatch. Returns the arguments that the example prints for the server."""
+        self.app = self.start(sys.executable, APP, database, self.directory / "secret", "--port", 0, "--lifetime", 3,
+                              "--kvwatch", f"http://127.0.0.1:{free_port()}")
+        command = shlex.split("".join(iter(self.app.line, "\n")).replace("\\\n", ""))[1:]
         self.addCleanup(browser().get_log, "browser")
         self.addCleanup(browser().get, "about:blank")
         browser().get(command[command.index("--allow-origin") + 1] + "/?user=eve")
+        return command
+
+    def open_example(self, database):
+        """Opens Eve's page, with a frame for Ann and one for Bob. Returns the server and its arguments."""
+        command = self.start_app(database)
+        server = self.start(KVWATCH, *command)
+        server.line()
+        browser().refresh()
         script("""
             window.eve = window;
             for (const name of ["ann", "bob"]) document.body.append(Object.assign(document.createElement("iframe"), { name, src: `?user=${name}` }));
