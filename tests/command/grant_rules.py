@@ -203,6 +203,10 @@ class RuleSet:
         self.unserved = {name.table: Name(name.table, name.table) for name in self.names.values() if name.table not in tables}
         for name in self.unserved.values():
             self._draw_where(numbers, name)
+        for name in self.names.values():
+            self._share_on_purpose(name)
+        for name in self.served():
+            self._repeat_where(name)
         # The aliases of a table with a list of columns need one too.
         for name in sorted(self.served(), key=lambda name: name.name != name.table):
             self._draw_key(numbers, name)
@@ -341,6 +345,33 @@ class RuleSet:
         for column in numbers.sample(list(WHERE_TESTS), numbers.choices([0, 1, 2], [12, 5, 1])[0]):
             tests = ["!=NULL"] if not self.is_simple and numbers.random() < 0.4 else numbers.choice(WHERE_TESTS[column])
             name.where += [Condition(name.name, column, test) for test in tests]
+
+    def _share_on_purpose(self, name: Name) -> None:
+        """Marks as meant each rule that the start may refuse, because its parent is both personal and shown to others."""
+        for rule in name.rules:
+            if rule.is_public or rule.tests_user() or not rule.source or rule in self.loose_links():
+                continue
+            parent = self.names[rule.source]
+            has_set = any(other.is_set and other.table == parent.name for other in self.names.values())
+            is_open = any(other.is_public or not (other.comparisons or other.conditions or other.roles) for other in parent.rules)
+            is_identity = any(part.column == "id" and part.source == "token" for other in parent.rules for part in other.comparisons)
+            if not parent.is_set and ((is_open and has_set) or ((is_open or is_identity) and len(parent.rules) > 1)):
+                rule.conditions.append(Condition("token", "sub", "!=NULL"))
+
+    def _repeat_where(self, name: Name) -> None:
+        """The start refuses an alias that anybody can read, unless it tests each column of its table's `where`."""
+        if self._admits_strangers(name):
+            tested = {condition.field for condition in name.where}
+            missing = [condition for condition in self.names[name.table].where if condition.field not in tested]
+            name.where += [dataclasses.replace(condition, owner=name.name) for condition in missing]
+
+    def _admits_strangers(self, name: Name) -> bool:
+        def admits(rule: Rule) -> bool:
+            tests = [condition for condition in rule.conditions if condition.owner == "token" and condition.field != "sub"]
+            is_narrow = rule.roles or rule.joins != rule.comparisons or any(condition.test != "=NULL" for condition in tests)
+            return not is_narrow and (not rule.source or self._admits_strangers(self.names[rule.source]))
+
+        return any(map(admits, name.rules))
 
     def _draw_key(self, numbers: Random, name: Name) -> None:
         if name.needs_key() or numbers.random() < 0.2:

@@ -5,6 +5,7 @@ import re
 import teams
 from manual.pages import example
 from teams import token
+from tracker import as_flags
 
 OWNED = ["key projects=", "key tasks=", "grant projects.tag=token.sub", "grant tasks.project_id=projects.id"]
 OPEN = "public projects if tag=open"
@@ -23,16 +24,16 @@ class AudienceTest(teams.SqliteTeams):
         self.start_with(*lines)
         return dict(self.said(r"a (visitor|stranger).* may read rows of: (.*)"))
 
-    def warned(self, *lines):
-        """Returns the table of each rule that gets a warning."""
-        self.start_with(*lines)
-        return sorted(self.said(r"warning: .*?: grant (\w+)"))
+    def named(self, *lines, status=0):
+        """Returns the table of each rule that gets a warning or is refused."""
+        said = self.kvwatch("serve", self.source, *as_flags(lines), "--explain=visitor", status=status)
+        return sorted(re.findall(r"--grant (\w+)\.", said))
 
     def test_personal_rules_print_nothing(self):
         self.assertEqual(self.audience(*OWNED, "set admin=people", "grant admin.id=token.sub", "grant notes if admin"), {})
 
     def test_children_of_a_public_parent_are_named(self):
-        self.assertEqual(self.audience(*OWNED, OPEN), {"visitor": "projects", "stranger": "projects, tasks"})
+        self.assertEqual(self.audience(OPEN, OWNED[-1]), {"visitor": "projects", "stranger": "projects, tasks"})
 
     def test_sets_are_followed_but_not_listed(self):
         self.assertEqual(self.audience("set open=projects", "public open", "grant tasks.project_id=open.id"), {"stranger": "tasks"})
@@ -43,17 +44,17 @@ class AudienceTest(teams.SqliteTeams):
         self.assertEqual(self.audience(*rules)["stranger"], f"notes (if token.plan!=NULL and {role}), projects (if {role}), tasks (if {role})")
         self.assertIn(f"tasks (if token.level=1 or {role})", self.audience(*rules, "grant projects if token.level=1")["stranger"])
 
-    def test_each_descendant_warns_once(self):
-        self.assertEqual(self.warned(*OWNED, OPEN, "grant notes.id=tasks.id"), ["notes", "tasks"])
-        self.assertEqual(self.warned(*OWNED, "public projects"), ["tasks"])
+    def test_a_child_is_refused_and_a_grandchild_warns(self):
+        self.assertEqual(self.named(*OWNED, OPEN, "grant notes.id=tasks.id", status=1), ["tasks"])
+        self.assertEqual(self.named(*OWNED, "public projects", status=1), ["tasks"])
         for test in ["token.sub!=NULL", "people"]:
             guarded = [*OWNED[:-1], f"{OWNED[-1]} if {test}", "grant people.id=token.sub"]
-            self.assertEqual(self.warned(*guarded, OPEN, "grant notes.id=tasks.id"), ["notes"])
+            self.assertEqual(self.named(*guarded, OPEN, "grant notes.id=tasks.id"), ["notes"])
 
-    def test_only_an_equal_public_rule_ends_the_warning(self):
-        self.assertEqual(self.warned(*OWNED, OPEN, "public tasks.project_id=projects.id"), [])
-        self.assertEqual(self.warned(*OWNED, OPEN, "public tasks.project_id=projects.id if tag=done"), ["tasks"])
-        self.assertEqual(self.warned(*OWNED, OPEN, "public tasks.id=projects.id"), ["tasks"])
+    def test_only_an_equal_public_rule_ends_the_refusal(self):
+        self.assertEqual(self.named(*OWNED, OPEN, "public tasks.project_id=projects.id"), [])
+        self.assertEqual(self.named(*OWNED, OPEN, "public tasks.project_id=projects.id if tag=done", status=1), ["tasks"])
+        self.assertEqual(self.named(*OWNED, OPEN, "public tasks.id=projects.id", status=1), ["tasks"])
 
     def test_manual_spells_each_meaning_without_a_warning(self):
         self.commit("DROP TABLE projects", "CREATE TABLE projects(id integer PRIMARY KEY, owner text, is_public integer)")

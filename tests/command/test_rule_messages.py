@@ -71,11 +71,10 @@ class BothDatabases(Explaining):
         )
         self.install("clock", "members", "issues", "boards", "cards")
 
-    def test_part_of_a_foreign_key_warns(self):
+    def test_part_of_a_foreign_key_is_refused(self):
         self.create_tenants()
         for rule in ["cards.board=boards.id", "cards.board=members.project_id", "cards.board=token.boards"]:
-            self.serve_rules(MEMBERS, "grant boards.tenant=token.tenant", f"grant {rule}")
-            self.logged(rule, "foreign key")
+            self.assertRegex(self.refusal(MEMBERS, "grant boards.tenant=token.tenant", f"grant {rule}"), f"{rule}.*foreign key")
 
     def test_working_rules_log_nothing(self):
         self.create_tenants()

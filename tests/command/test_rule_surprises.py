@@ -102,14 +102,9 @@ class PostgresTest(BothDatabases, tracker.Postgres):
 
 
 class WarningTest(Warnings, Explaining, tracker.Sqlite):
-    def test_a_parent_of_everybody_names_set(self):
-        self.commit(insert("people", id=1, tag=ANN), issue(1, owner=1))
-        self.serve_rules(ME, OWNED, EVERYBODY, "key people=")
-        self.assertEqual(self.granted(EVE), ["issues/1,1", "people/1"])
-        self.logged("warning:", "people", "--set")
+    def test_a_set_or_a_narrow_parent_gets_no_warning(self):
         self.assertEqual(self.warnings(*TRACKER), "")
         self.assertEqual(self.warnings("set me=people", "grant me.tag=token.sub", "grant issues.owner=me.id", EVERYBODY), "")
-        self.assertIn("--set mine=people", self.warnings("set me=people", "grant me.tag=token.sub", OWNED, EVERYBODY))
 
     def test_a_number_without_its_tenant_warns(self):
         self.commit("CREATE TABLE boards(number integer, tenant_id integer, PRIMARY KEY(number, tenant_id))")
@@ -126,10 +121,10 @@ class WarningTest(Warnings, Explaining, tracker.Sqlite):
             # In doubt, both columns get the warning.
             self.assertEqual("foreign key" in self.warnings(f"grant {table}_log.{other}=token.org"), other != "tenantId")
 
-    def test_an_id_that_is_named_tenant_warns(self):
+    def test_an_id_that_is_named_tenant_counts(self):
         self.commit("CREATE TABLE renters(landlord text, id integer, PRIMARY KEY(landlord, id))")
         self.commit("CREATE TABLE rents(id integer PRIMARY KEY, landlord text, tenant_id integer, FOREIGN KEY(landlord, tenant_id) REFERENCES renters)")
-        self.assertIn("`rents.tenant_id` is only a part", self.warnings("grant rents.tenant_id=token.renter"))
+        self.assertIn("`rents.tenant_id` is only a part", self.refusal("grant rents.tenant_id=token.renter"))
         self.assertIn("`rents.tenant_id` is only a part", self.warnings("grant rents.id=token.sub", "grant issues.owner=rents.tenant_id"))
 
     def test_a_tenants_own_foreign_key_ends_the_warning(self):
@@ -142,23 +137,23 @@ class WarningTest(Warnings, Explaining, tracker.Sqlite):
 
     def test_the_advice_keeps_a_parents_filter(self):
         lines = ["set me=people", "grant me.tag=token.sub", OWNED, EVERYBODY]
-        self.assertIn("without a comparison", self.warnings(*lines))
-        self.assertNotIn("without a comparison", self.warnings(*lines, "where people.tag!=NULL"))
+        self.assertIn("without a comparison", self.refusal(*lines))
+        self.assertNotIn("without a comparison", self.refusal(*lines, "where people.tag!=NULL"))
 
     def test_explain_names_the_rules_in_between(self):
         self.commit(insert("people", id=1, tag=ANN), issue(1, owner=1))
-        role = "grant notes if members"
-        lines = [ME, OWNED, EVERYBODY, MEMBERS, BY_TEAM, role, "key people=", "key issues="]
+        role, owned = "grant notes if members", f"{OWNED} if token.banned=NULL"
+        lines = [ME, owned, EVERYBODY, MEMBERS, BY_TEAM, role, "key people=", "key issues="]
         for claims, expected in [({"sub": ANN}, [[ME, EVERYBODY], [MEMBERS], [MEMBERS]]), ({}, [[EVERYBODY], [], []])]:
             sections = self.explain(claims, *lines)
-            for rule, through in zip([OWNED, BY_TEAM, role], expected, strict=True):
+            for rule, through in zip([owned, BY_TEAM, role], expected, strict=True):
                 self.assertEqual([line for line in sections[rule] if "through:" in line], [f"through: {line}" for line in through])
 
     def test_an_alias_without_the_tables_condition_warns(self):
         self.commit(issue(1, deleted_at="today"))
         lines = [MEMBERS, BY_TEAM, "where issues.deleted_at=NULL", "alias shared=issues"]
-        self.serve_rules(*lines, "grant shared", "where shared.tag=issue")
-        self.assertEqual(self.granted(EVE), ["shared/1"])
+        self.serve_rules(*lines, "grant shared if token.role=admin", "where shared.tag=issue")
+        self.assertEqual(self.granted(EVE, role="admin"), ["shared/1"])
         self.logged("warning:", "shared", "deleted_at")
         self.assertEqual(self.warnings(*lines, "grant shared", "where shared.deleted_at!=NULL"), "")
         self.assertEqual(self.warnings(*lines, "grant shared if deleted_at=NULL"), "")

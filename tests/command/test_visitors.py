@@ -191,12 +191,13 @@ class SqliteTest(teams.SqliteTeams):
         self.assertNotIn("takes memory", self.explain(rules.format("grant")))
         self.assertNotIn("takes memory", self.explain(rules.format("public") + children))
 
-    def test_second_rule_of_an_identity_warns(self):
+    def test_second_rule_of_an_identity_is_refused(self):
         self.commit("CREATE TABLE accounts(id integer PRIMARY KEY, auth text UNIQUE, partial text, owner text, gone text, UNIQUE(owner, gone))")
         self.commit("CREATE UNIQUE INDEX living ON accounts(partial) WHERE gone IS NULL")
         for column in ["auth", "partial", "id", "owner"]:
             own = f"key accounts=\ngrant accounts.{column}=token.sub\ngrant tasks.project_id=accounts.id\n"
-            self.assertEqual("--set me=accounts" in self.explain(own + "grant accounts if gone=NULL"), column != "owner", column)
+            said = self.explain(own + "grant accounts if gone=NULL", status=int(column != "owner"))
+            self.assertEqual("--set me=accounts" in said, column != "owner", column)
         self.assertNotIn("--set", self.explain("grant accounts.auth=token.sub\ngrant tasks.project_id=accounts.id"))
 
 

@@ -5,7 +5,10 @@
 mod catalog;
 mod conditions;
 mod error;
+mod foreign_keys;
 mod grants;
+mod grounds;
+mod parents;
 mod select;
 mod spellings;
 mod surprises;
@@ -18,6 +21,7 @@ use kvwatch::Selector;
 
 pub(crate) use self::catalog::{Catalog, Spellings, spell, table_name};
 use self::error::PlanError;
+pub(crate) use self::surprises::Findings;
 use self::tables::Planner;
 pub(crate) use self::tables::{Keyed, has_columns, needed_columns};
 use super::policy::Policy;
@@ -33,15 +37,12 @@ pub(crate) struct Plan {
     pub(crate) constants: BTreeSet<(String, String)>,
 }
 
-/// Returns the plan, and warnings about flags that probably do not work as meant.
-pub(crate) fn resolve(
-    keys: &Keys,
-    catalog: &Catalog,
-) -> Result<(Plan, BTreeSet<String>), PlanError> {
+/// Returns the plan, and the flags that probably do not work as meant. The caller decides whether a leak stops it.
+pub(crate) fn resolve(keys: &Keys, catalog: &Catalog) -> Result<(Plan, Findings), PlanError> {
     let mut planner = Planner::new(keys, catalog)?;
     planner.add_rules()?;
     planner.choose_columns()?;
-    planner.warn_of_surprises();
+    let mut findings = planner.find_surprises();
     let keyed = planner.keyed();
     let selector = if planner.policy.has_rules() {
         let served = planner.policy.tables.iter().filter(|table| !table.is_set);
@@ -55,5 +56,6 @@ pub(crate) fn resolve(
         policy: Arc::new(planner.policy),
         constants: planner.constants,
     };
-    Ok((plan, planner.warnings))
+    findings.warnings.extend(planner.warnings);
+    Ok((plan, findings))
 }

@@ -139,6 +139,12 @@ impl Policy {
             .then(|| Selector::prefix(MEMBERS))
     }
 
+    /// Whether a rule has lost its parent, because the compared columns no longer cover that table's key.
+    pub(crate) fn has_lost_parent(&self, earlier: &Self) -> bool {
+        let mut pairs = self.rules.iter().zip(&earlier.rules);
+        pairs.any(|(now, before)| before.parent().is_some() && now.parent().is_none())
+    }
+
     pub(super) fn rules_for(&self, table: usize) -> &[Rule] {
         &self.rules[self.tables[table].rules.clone()]
     }

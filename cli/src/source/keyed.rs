@@ -22,6 +22,8 @@ use crate::terminal::say;
 
 const TOO_MANY_CONNECTIONS: &str = "53300";
 
+const LEAKS: &str = "the rules above are refused, because they can expose rows or columns";
+
 const KEYED: Kind = Kind {
     is_remote: false,
     waits_while_behind: false,
@@ -61,11 +63,20 @@ pub(super) async fn derive(
     }
     // Rules that have fit before may be halfway through a migration.
     let may_heal = earlier.is_some() && !keys.rules.grants.is_empty();
-    let (plan, warnings) = match rules::resolve(keys, &catalog) {
+    let (plan, findings) = match rules::resolve(keys, &catalog) {
         Ok(resolved) => resolved,
         Err(error) if may_heal => return Err(wait_for_migration(&base, version, error).await),
         Err(error) => return Err(error.to_string().into()),
     };
+    if !findings.leaks.is_empty() && refuses_leaks(keys, &plan, earlier) {
+        // All leaks are named at once, because the remedy for one can hide another from the check.
+        findings.leaks.iter().for_each(say);
+        if may_heal {
+            return Err(wait_for_migration(&base, version, LEAKS).await);
+        }
+        return Err(LEAKS.into());
+    }
+    let warnings = findings.into_warnings();
     warnings.iter().for_each(warn);
     let grants = Grants::new(&plan.policy, &plan.selector);
     let guard = Guard {
@@ -103,6 +114,16 @@ pub(super) async fn derive(
     derived.grants = grants;
     derived.base = Some(Box::new(base));
     Ok(Some(derived))
+}
+
+/// A start refuses leaks. A running server outlasts a new index or foreign key, because these show no further row.
+///
+/// A parent whose primary key has gained a column does show further rows: one id now matches several parents.
+fn refuses_leaks(keys: &Keys, plan: &Plan, earlier: Option<&Catalog>) -> bool {
+    earlier.is_none_or(|earlier| {
+        let before = rules::resolve(keys, earlier);
+        before.is_ok_and(|(before, _)| plan.policy.has_lost_parent(&before.policy))
+    })
 }
 
 /// Asks PostgreSQL how rows spell the constants of the flags that are not yet `known`. This may close the `base`.
@@ -204,8 +225,9 @@ impl Derivation for Guard {
         );
         let resolved = rules::resolve(&self.keys, &catalog).ok();
         let same = resolved.filter(|(plan, _)| *plan == self.plan);
-        let (_, warnings) =
+        let (_, findings) =
             same.ok_or("a migration has changed a key, or the type of a compared column")?;
+        let warnings = findings.into_warnings();
         warnings.difference(&self.warnings).for_each(warn);
         self.warnings = warnings;
         self.version = version;

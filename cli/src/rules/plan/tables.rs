@@ -194,12 +194,6 @@ impl<'a> Planner<'a> {
             shown.insert(self.column(nth, name)?.name);
         }
         if table.is_set {
-            if self.find(&flag.table).is_some() {
-                self.warnings.insert(format!(
-                    "{}: a set is never served, so this hides nothing: list the columns of `{}`",
-                    flag.label, table.original
-                ));
-            }
             return Ok(());
         }
         let has_readers = self.keys.rules.grants.is_empty() || !table.rules.is_empty();
