@@ -1,24 +1,29 @@
 // The connection to the server.
 //
-// The browser reconnects by itself, and names the last event that it has received in whole. The server goes on
+// After a failure, the page names the last event that it has received in whole. The server resumes
 // after it, or sends all keys again. Until these are complete, the table keeps what it shows.
 
 import { report } from "./load.js";
 import { forget, remember } from "./recent.js";
+import { events } from "./stream.js";
 import { Table } from "./table.js";
 import { element } from "./text.js";
 
-// The wait before a refused stream is requested again, in milliseconds.
+// The wait before a failed or refused stream is requested again, in milliseconds.
 const RETRY = 3000;
+// The server reports each second. After this time without a report, the keys may be old.
+const OVERDUE = 5000;
 // The wait for the next letter of a prefix.
 const TYPING = 200;
 
 const table = new Table();
 const prefix = /** @type {HTMLInputElement} */ (element("prefix"));
 
-/** @type {EventSource | null} */
-let source = null;
+let connection = new AbortController();
 let retry = 0;
+let overdue = 0;
+// The id of the last event that the table has. It is empty if all keys must come again.
+let lastId = "";
 /** @type {import("./table.js").Put[]} The keys that have arrived of a new state. */
 let arriving = [];
 // The most keys that the server sends, and the number of all.
@@ -27,8 +32,6 @@ let total = 0;
 let hasRows = false;
 /** @type {string | null} The last key that is shown, if there are more. */
 let last = null;
-/** @type {string[]} The problems of the store, as last reported. */
-let problems = [];
 
 /**
  * @param {"live" | "lost"} state
@@ -50,14 +53,27 @@ function complain(reason) {
   element("problem").hidden = reason === "";
 }
 
-/** A connected page is live only if the store works. */
-function sayConnected() {
+/**
+ * Only a report makes the page live, and only if the store works.
+ * @param {{ problems: string[], age: number | null }} report
+ */
+function sayReported({ problems, age }) {
+  clearTimeout(overdue);
+  overdue = setTimeout(() => sayLost("not live"), OVERDUE);
+  element("age").textContent = age === null ? "" : `age ${age.toFixed(1)} s`;
   complain(problems.join("\n"));
   if (problems.length === 0) {
     say("live", "live");
   } else {
     say("lost", "unhealthy");
   }
+}
+
+/** @param {string} text */
+function sayLost(text) {
+  clearTimeout(overdue);
+  element("age").textContent = "";
+  say("lost", text);
 }
 
 function count() {
@@ -86,34 +102,9 @@ function linkTo(start) {
   return Object.assign(document.createElement("a"), { href: `#${encodeURIComponent(start)}`, textContent });
 }
 
-function connect() {
-  clearTimeout(retry);
-  source?.close();
-  // Browsers allow six connections to a host, for all tabs together.
-  if (document.hidden) {
-    return;
-  }
-  const current = new EventSource(`events?${new URLSearchParams({ prefix: prefix.value })}`);
-  source = current;
-  /** @type {(name: string, take: (data: any) => void) => void} */
-  const on = (name, take) =>
-    current.addEventListener(name, (event) => {
-      if (source === current) {
-        take(JSON.parse(event.data));
-      }
-    });
-  current.onopen = () => {
-    arriving = [];
-    sayConnected();
-  };
-  current.onerror = () => {
-    element("age").textContent = "";
-    say("lost", "reconnecting");
-    if (current.readyState === EventSource.CLOSED && source === current) {
-      retry = setTimeout(connect, RETRY);
-    }
-  };
-  on("begin", (start) => {
+/** @type {Record<string, ((data: any) => void) | undefined>} */
+const handlers = {
+  begin(start) {
     arriving = [];
     let name;
     let tables;
@@ -121,37 +112,67 @@ function connect() {
     listTables(tables);
     element("source").textContent = name;
     document.title = name ? `${name} · kvwatch` : "kvwatch";
-  });
-  on("keys", (rows) => {
+  },
+  keys(rows) {
     arriving = arriving.concat(rows);
-  });
-  on("ready", (isCut) => {
+  },
+  ready(isCut) {
     last = isCut ? (arriving.at(-1)?.[0] ?? null) : null;
     table.replace(arriving, hasRows);
     arriving = [];
     count();
-  });
-  on("changes", (rows) => {
+  },
+  changes(rows) {
     table.change(rows, (key) => last === null || key <= last);
     remember(rows);
     count();
     // Too many keys have come to those that are shown, or gone.
     if (table.size > 2 * most || (last !== null && table.size < most / 2)) {
-      connect();
+      reload();
     }
-  });
-  on("report", (data) => {
-    problems = data.problems;
-    element("age").textContent = typeof data.age === "number" ? `age ${data.age.toFixed(1)} s` : "";
-    sayConnected();
+  },
+  report(data) {
+    sayReported(data);
     report(data);
-  });
-  on("refused", (reason) => {
-    current.close();
-    complain(reason);
-    say("lost", "refused");
+  },
+};
+
+async function connect() {
+  clearTimeout(retry);
+  connection.abort();
+  // Browsers allow six connections to a host, for all tabs together.
+  if (document.hidden) {
+    return;
+  }
+  connection = new AbortController();
+  const { signal } = connection;
+  let status = "reconnecting";
+  try {
+    for await (const { name, id, data } of events({ prefix: prefix.value }, lastId, signal)) {
+      if (name === "refused") {
+        complain(data);
+        status = "refused";
+        lastId = "";
+        break;
+      }
+      lastId = id ?? lastId;
+      handlers[name]?.(data);
+    }
+  } catch (error) {
+    if (error instanceof DOMException && error.name === "TimeoutError") {
+      status = "not live";
+    }
+  }
+  if (!signal.aborted) {
+    sayLost(status);
     retry = setTimeout(connect, RETRY);
-  });
+  }
+}
+
+/** Asks for all keys again. */
+function reload() {
+  lastId = "";
+  connect();
 }
 
 let typing = 0;
@@ -161,7 +182,7 @@ prefix.addEventListener("input", () => {
     // So that a reload, or a link, shows the same keys.
     history.replaceState(null, "", `#${encodeURIComponent(prefix.value)}`);
     forget();
-    connect();
+    reload();
   }, TYPING);
 });
 
@@ -172,9 +193,9 @@ function readAddress() {
     prefix.value = "";
   }
   forget();
-  connect();
+  reload();
 }
 
 addEventListener("hashchange", readAddress);
-document.addEventListener("visibilitychange", connect);
+document.addEventListener("visibilitychange", reload);
 readAddress();

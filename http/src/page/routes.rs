@@ -2,12 +2,13 @@
 
 use std::convert::Infallible;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, HeaderName, StatusCode, header};
 use axum::middleware::map_response;
-use axum::response::sse::{Event, Sse};
+use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use bytes::Bytes;
@@ -23,15 +24,20 @@ use super::store::{Refusal, Store};
 /// The most pages that are open at a time. Each takes some memory.
 const PAGES: usize = 100;
 
+/// The longest time between two bytes of a stream. The page gives up a silent connection, and reading a large store
+/// may take longer than the page waits.
+const KEEP_ALIVE: Duration = Duration::from_secs(3);
+
 const HTML: &str = "text/html; charset=utf-8";
 const CSS: &str = "text/css; charset=utf-8";
 const JS: &str = "text/javascript; charset=utf-8";
 const SVG: &str = "image/svg+xml";
 
 /// The files beside the page, which have nothing of the store.
-const FILES: [(&str, &str, &str); 8] = [
+const FILES: [(&str, &str, &str); 9] = [
     ("/page.css", CSS, include_str!("../../page/page.css")),
     ("/page.js", JS, include_str!("../../page/page.js")),
+    ("/stream.js", JS, include_str!("../../page/stream.js")),
     ("/table.js", JS, include_str!("../../page/table.js")),
     ("/columns.js", JS, include_str!("../../page/columns.js")),
     ("/recent.js", JS, include_str!("../../page/recent.js")),
@@ -179,5 +185,8 @@ async fn events<S: Store>(
         }
         drop(permit);
     });
-    Sse::new(stream.into_stream()).into_response()
+    let keep_alive = KeepAlive::new().interval(KEEP_ALIVE);
+    Sse::new(stream.into_stream())
+        .keep_alive(keep_alive)
+        .into_response()
 }

@@ -195,7 +195,13 @@ impl Events {
 
     /// The name of the next event with `#` and its id if it has one, and its data.
     pub(crate) async fn next(&mut self) -> (String, Value) {
-        let text = self.text().await.expect("the stream continues");
+        let text = loop {
+            let text = self.text().await.expect("the stream continues");
+            // A comment only keeps the connection alive.
+            if !text.starts_with(':') {
+                break text;
+            }
+        };
         let field = |name| {
             text.lines()
                 .find_map(|line| line.strip_prefix(name))

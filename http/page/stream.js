@@ -1,0 +1,56 @@
+// Reads server-sent events. `EventSource` hides the bytes of an unfinished event, so it cannot tell a slow link from a dead one.
+
+// After this time without a byte, the connection counts as dead, in milliseconds. The server sends comments while it is busy.
+const SILENCE = 10_000;
+
+/** @typedef {{ name: string, id: string | undefined, data: any }} Message */
+
+/**
+ * Yields the events of one request to `events`, until the server ends the response or `signal` aborts it.
+ * Throws if the connection fails, and a `TimeoutError` if it is silent.
+ * @param {Record<string, string>} query
+ * @param {string} lastId The id after which to resume, or empty.
+ * @param {AbortSignal} signal
+ * @returns {AsyncGenerator<Message>}
+ */
+export async function* events(query, lastId, signal) {
+  const request = new AbortController();
+  /** @type {<T>(step: Promise<T>) => Promise<T>} */
+  const inTime = (step) => {
+    const timer = setTimeout(() => request.abort(new DOMException("the server is silent", "TimeoutError")), SILENCE);
+    return step.finally(() => clearTimeout(timer));
+  };
+  const abort = () => request.abort();
+  signal.addEventListener("abort", abort);
+  try {
+    // A relative URL would inherit a login in the page's address, which `fetch` refuses.
+    const url = new URL(`events?${new URLSearchParams(query)}`, location.origin + location.pathname);
+    const headers = new Headers({ accept: "text/event-stream" });
+    if (lastId) {
+      headers.set("last-event-id", lastId);
+    }
+    const response = await inTime(fetch(url, { headers, signal: request.signal }));
+    if (!response.ok || !response.body) {
+      throw new Error(`status ${response.status}`);
+    }
+    const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+    let unread = "";
+    for (let chunk = await inTime(reader.read()); !chunk.done; chunk = await inTime(reader.read())) {
+      const blocks = (unread + chunk.value).split("\n\n");
+      unread = blocks.pop() ?? "";
+      for (const block of blocks) {
+        signal.throwIfAborted();
+        const [name, id, data] = ["event", "id", "data"].map((name) => field(block, name));
+        if (name && data) {
+          yield { name, id, data: JSON.parse(data) };
+        }
+      }
+    }
+  } finally {
+    signal.removeEventListener("abort", abort);
+    abort();
+  }
+}
+
+/** @type {(block: string, name: string) => string | undefined} */
+const field = (block, name) => block.split("\n").find((line) => line.startsWith(`${name}: `))?.slice(name.length + 2);

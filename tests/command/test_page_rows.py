@@ -1,0 +1,65 @@
+"""What the live page of `kvwatch serve` says about rows and outages. PICTURES=DIRECTORY saves screenshots."""
+
+import signal
+
+from selenium.webdriver.common.by import By
+
+import test_page
+from browser import browser
+from link import Link
+from processes import CommandTest
+
+KEYS = "#rows .row:not([hidden]) > :first-child"
+CELLS = "#rows .row:not([hidden]) .columns > *"
+
+
+class RowsTest(test_page.BrowserTest, CommandTest):
+    def setUp(self):
+        super().setUp()
+        self.sql("CREATE TABLE items(id INTEGER PRIMARY KEY, name, body, qty)")
+        self.sql("INSERT INTO items VALUES(1, 'bolt', 'steel', 40)")
+        self.set("theme", "dark")
+        self.browser = browser()
+        self.addCleanup(self.browser.get, "about:blank")
+
+    def open(self, *flags, prefix=""):
+        self.server = self.serve(self.file, "--table", "items", "--table", "settings", *flags)
+        self.link = Link(self.server.url.removeprefix("http://"))
+        self.addCleanup(self.link.stop)
+        self.browser.get(f"http://{self.link.address}/#{prefix}")
+        self.wait(lambda: self.text("status") == "live" and self.texts(KEYS))
+
+    def texts(self, selector):
+        """The texts of these elements, from the top of the page down."""
+        script = """
+            const top = (element) => Math.round(element.getBoundingClientRect().top);
+            return [...document.querySelectorAll(arguments[0])].sort((a, b) => top(a) - top(b)).map((element) => element.textContent);
+        """
+        return self.browser.execute_script(script, selector)
+
+    def click(self, text):
+        self.wait(lambda: self.browser.find_elements(By.XPATH, f"//*[@id='tables' or @id='rows']//*[text()='{text}']"))[0].click()
+
+    def pictures(self, name):
+        for width in [1280, 390]:
+            self.picture(f"{name}-{width}", width, at_top=True)
+
+    def test_a_stopped_server_is_not_live(self):
+        self.open()
+        self.server.process.send_signal(signal.SIGSTOP)
+        self.wait(lambda: self.text("status") == "not live")
+        self.assertEqual(self.text("age"), "")
+        self.pictures("stopped")
+        self.set("font", "serif")
+        self.server.process.send_signal(signal.SIGCONT)
+        self.wait(lambda: self.text("status") == "live" and "settings/font" in self.texts(KEYS))
+
+    def test_a_silent_connection_is_replaced(self):
+        self.open()
+        requests = len(self.link.requests)
+        self.link.flowing.clear()
+        self.set("font", "serif")
+        self.wait(lambda: any(b"GET /events" in request for request in self.link.requests[requests:]))
+        self.assertEqual(self.text("status"), "not live")
+        self.link.flowing.set()
+        self.wait(lambda: self.text("status") == "live" and "settings/font" in self.texts(KEYS))
