@@ -19,6 +19,8 @@ const TYPING = 200;
 const table = new Table();
 const prefix = /** @type {HTMLInputElement} */ (element("prefix"));
 
+// The input is ahead of this while the user types.
+let shownPrefix = "";
 let connection = new AbortController();
 let retry = 0;
 let overdue = 0;
@@ -91,8 +93,12 @@ function listTables(prefixes) {
     list.dataset.prefixes = prefixes.join();
     list.replaceChildren(...["", ...prefixes].map(linkTo));
   }
-  for (const link of Array.from(list.querySelectorAll("a"))) {
-    link.ariaCurrent = `${decodeURIComponent(link.hash.slice(1)) === prefix.value}`;
+  markTable();
+}
+
+function markTable() {
+  for (const link of Array.from(element("tables").querySelectorAll("a"))) {
+    link.ariaCurrent = `${decodeURIComponent(link.hash.slice(1)) === shownPrefix}`;
   }
 }
 
@@ -148,7 +154,7 @@ async function connect() {
   const { signal } = connection;
   let status = "reconnecting";
   try {
-    for await (const { name, id, data } of events({ prefix: prefix.value }, lastId, signal)) {
+    for await (const { name, id, data } of events({ prefix: shownPrefix }, lastId, signal)) {
       if (name === "refused") {
         complain(data);
         status = "refused";
@@ -175,14 +181,23 @@ function reload() {
   connect();
 }
 
+/** Switches to the prefix in the input. The old keys go at once, because the new ones may never come. */
+function showPrefix() {
+  shownPrefix = prefix.value;
+  table.replace([], hasRows);
+  element("count").textContent = "not loaded yet";
+  markTable();
+  forget();
+  reload();
+}
+
 let typing = 0;
 prefix.addEventListener("input", () => {
   clearTimeout(typing);
   typing = setTimeout(() => {
     // So that a reload, or a link, shows the same keys.
     history.replaceState(null, "", `#${encodeURIComponent(prefix.value)}`);
-    forget();
-    reload();
+    showPrefix();
   }, TYPING);
 });
 
@@ -192,8 +207,7 @@ function readAddress() {
   } catch {
     prefix.value = "";
   }
-  forget();
-  reload();
+  showPrefix();
 }
 
 addEventListener("hashchange", readAddress);

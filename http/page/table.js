@@ -68,6 +68,10 @@ export class Table {
     this.#order = [...this.#entries.keys()].sort(this.#compare);
     this.#added = [];
     this.#removed = false;
+    // A key that the new list lacks need not be deleted.
+    if (this.#chosen !== null && !this.#entries.has(this.#chosen)) {
+      this.#chosen = null;
+    }
     this.#schedule();
   }
 

@@ -63,3 +63,22 @@ class RowsTest(test_page.BrowserTest, CommandTest):
         self.assertEqual(self.text("status"), "not live")
         self.link.flowing.set()
         self.wait(lambda: self.text("status") == "live" and "settings/font" in self.texts(KEYS))
+
+    def test_another_table_closes_the_details(self):
+        self.open()
+        self.click("items/1")
+        self.wait(lambda: self.text("detail-key") == "items/1")
+        self.click("settings")
+        self.wait(lambda: self.texts(KEYS) == ["settings/theme"])
+        self.assertEqual(self.text("detail"), "")
+
+    def test_an_outage_shows_no_rows_of_another_table(self):
+        self.open(prefix="items/")
+        self.link.cut()
+        self.wait(lambda: self.text("status") == "reconnecting")
+        self.click("settings")
+        self.wait(lambda: self.texts(KEYS) == [])
+        self.assertEqual([self.texts("[aria-current=true]"), self.text("count")], [["settings"], "not loaded yet"])
+        self.pictures("outage")
+        self.link.mend()
+        self.wait(lambda: self.texts(KEYS) == ["settings/theme"])
