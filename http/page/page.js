@@ -4,7 +4,7 @@
 // after it, or sends all keys again. Until these are complete, the table keeps what it shows.
 
 import { report } from "./load.js";
-import { forget, remember } from "./recent.js";
+import { keepOnly, remember } from "./recent.js";
 import { events } from "./stream.js";
 import { Table } from "./table.js";
 import { element } from "./text.js";
@@ -187,7 +187,7 @@ function showPrefix() {
   table.replace([], hasRows);
   element("count").textContent = "not loaded yet";
   markTable();
-  forget();
+  keepOnly(shownPrefix);
   reload();
 }
 

@@ -31,7 +31,13 @@ export function remember(changes) {
   timer ||= setTimeout(draw, PAUSE);
 }
 
-export function forget() {
-  latest = [];
+/**
+ * Forgets the changes of keys without this prefix.
+ * @param {string} prefix
+ */
+export function keepOnly(prefix) {
+  // Keys have a character for each byte.
+  const bytes = String.fromCharCode(...new TextEncoder().encode(prefix));
+  latest = latest.filter(({ change: [key] }) => key.startsWith(bytes));
   remember([]);
 }

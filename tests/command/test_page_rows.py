@@ -82,3 +82,15 @@ class RowsTest(test_page.BrowserTest, CommandTest):
         self.pictures("outage")
         self.link.mend()
         self.wait(lambda: self.texts(KEYS) == ["settings/theme"])
+
+    def test_a_table_keeps_its_recent_changes(self):
+        self.open()
+        self.sql("UPDATE items SET qty = 41")
+        self.set("theme", "light")
+        self.wait(lambda: len(self.texts("#recent li")) == 2)
+        self.click("items")
+        self.wait(lambda: self.texts("#recent time + div") == ["items/1"])
+        self.click("settings")
+        self.wait(lambda: self.texts("#recent li") == [])
+        note = self.browser.execute_script("return getComputedStyle(document.getElementById('recent'), '::before').content")
+        self.assertIn("as they arrive", note)
