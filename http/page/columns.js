@@ -22,25 +22,38 @@ function unquote(json) {
 }
 
 /**
- * The first names and values of a row.
+ * The names and values of a row. SQL's NULL is `null`.
  * @param {string} row
+ * @returns {[name: string, value: string | null][]}
  */
-const columnsOf = (row) => [...row.matchAll(COLUMN)].slice(0, MOST).map(([, name, value]) => [unquote(name), unquote(value)]);
+const columnsOf = (row) => [...row.matchAll(COLUMN)].map(([, name, value]) => [unquote(name), value === "null" ? null : unquote(value)]);
+
+/**
+ * Makes the label and the value of a column.
+ * @param {string} label
+ * @param {string | null} text
+ */
+function makeCell(label, text) {
+  const [cell, name, value] = ["span", "small", "span"].map((tag) => document.createElement(tag));
+  show(name, label);
+  show(value, text ?? "NULL");
+  value.classList.toggle("null", text === null);
+  value.dir = "auto";
+  cell.append(name, value);
+  return cell;
+}
 
 /**
  * Makes cells the only content of an element.
  * @param {HTMLElement} target
- * @param {{ label: string, text: string, width: number }[]} cells The width is in characters.
+ * @param {{ label: string, text: string | null, width: number }[]} cells The width is in characters.
  */
 function showCells(target, cells) {
   const line = document.createElement("span");
   line.className = "columns";
   for (const { label, text, width } of cells) {
-    const [cell, name, value] = ["span", "small", "span"].map((tag) => document.createElement(tag));
-    show(name, label);
-    show(value, text);
+    const cell = makeCell(label, text);
     cell.style.width = `${width + 0.2}ch`;
-    cell.append(name, value);
     line.append(cell);
   }
   target.replaceChildren(line);
@@ -83,7 +96,7 @@ export class Layout {
   name(first, last, row) {
     const table = tableOf(first);
     const fits = last.startsWith(table) && this.#lines === 1 && element("head").offsetHeight > 0;
-    const names = fits ? columnsOf(row).map(([name]) => name) : [];
+    const names = fits ? columnsOf(row).slice(0, MOST).map(([name]) => name) : [];
     this.#hasChanged ||= table !== this.#table || JSON.stringify(names) !== JSON.stringify(this.#names);
     this.#table = table;
     this.#names = names;
@@ -97,10 +110,10 @@ export class Layout {
    */
   show(target, key, row) {
     this.#widen("", Math.min(key.length, WIDEST_KEY));
-    const cells = columnsOf(row).map(([name, text], nth) => {
+    const cells = columnsOf(row).slice(0, MOST).map(([name, text], nth) => {
       const label = name === this.#names[nth] ? "" : `${name} `;
-      const width = label.length + this.#widen(tableOf(key) + name, Math.min(text.length, WIDEST));
-      return { label, text: cut(text, SHOWN), width: Math.max(width, name.length) };
+      const width = label.length + this.#widen(tableOf(key) + name, Math.min((text ?? "NULL").length, WIDEST));
+      return { label, text: text && cut(text, SHOWN), width: Math.max(width, name.length) };
     });
     if (cells.length === 0) {
       show(target, cut(row, SHOWN));

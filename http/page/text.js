@@ -3,6 +3,11 @@
 // read, is shown as a code in another colour.
 
 const PLAIN = /^[ -~]*$/;
+// Persian, Indic scripts and emoji need joiners. After a Latin letter, a joiner would only make two texts look the same.
+const JOINER = /(?<=[^\p{ASCII}\p{sc=Latin}\p{C}])[\u200c\u200d]/u;
+// These spell the region of a flag, such as Scotland's.
+const FLAG_TAG = /(?<=\u{1f3f4}[\u{e0020}-\u{e007e}]{0,6})[\u{e0020}-\u{e007f}]/u;
+const SHAPELESS = new RegExp(`((?:(?!${JOINER.source}|${FLAG_TAG.source})[\\p{C}\\p{Zl}\\p{Zp}])+)`, "u");
 const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
 /** @type {(number: number, digits: number) => string} */
@@ -55,7 +60,7 @@ export function split(bytes) {
     const code = character.codePointAt(0) ?? 0;
     return ESCAPES[code] ?? (code < 256 ? `\\x${hex(code, 2)}` : `\\u{${hex(code, 4)}}`);
   };
-  const parts = text.split(/([\p{C}\p{Zl}\p{Zp}]+)/u);
+  const parts = text.split(SHAPELESS);
   return parts.map((part, n) => (n % 2 ? Array.from(part, name).join("") : part));
 }
 

@@ -17,7 +17,8 @@ READABLE = """
 const row = [...document.querySelectorAll("#rows .row:not([hidden])")].find((row) => row.firstChild.textContent === "tasks/1");
 const heads = [...document.querySelectorAll("#names .columns > *")];
 const box = (element) => element.getBoundingClientRect();
-const isWhole = (cell) => cell.scrollWidth <= cell.clientWidth && box(cell).right <= box(row).right && box(cell).bottom <= box(row).bottom;
+const isWhole = (cell) => [cell, cell.lastChild].every((part) => part.scrollWidth <= part.clientWidth) &&
+  box(cell).right <= box(row).right && box(cell).bottom <= box(row).bottom;
 const nameOf = (cell) => cell.firstChild.textContent.trim() || heads.find((head) => Math.abs(box(head).left - box(cell).left) < 1)?.textContent;
 return [...(row?.querySelectorAll(".columns > *") ?? [])].filter(isWhole).map((cell) => [nameOf(cell), cell.lastChild.textContent]);
 """

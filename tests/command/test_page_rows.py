@@ -94,3 +94,19 @@ class RowsTest(test_page.BrowserTest, CommandTest):
         self.wait(lambda: self.texts("#recent li") == [])
         note = self.browser.execute_script("return getComputedStyle(document.getElementById('recent'), '::before').content")
         self.assertIn("as they arrive", note)
+
+    def test_null_differs_from_text(self):
+        self.sql("UPDATE items SET name = NULL, body = 'null', qty = 'NULL'")
+        self.open(prefix="items/")
+        self.assertEqual(self.texts(f"{CELLS} > span"), ["1", "NULL", "null", "NULL"])
+        values = self.browser.find_elements(By.CSS_SELECTOR, f"{CELLS} > span")
+        self.assertEqual([value.value_of_css_property("font-style") for value in values], ["normal", "italic", "normal", "normal"])
+
+    def test_joined_text_reads_as_written(self):
+        persian = "\u0645\u06cc\u200c\u062e\u0648\u0627\u0647\u0645!"
+        emoji = "\U0001f469\u200d\U0001f4bb \u2764\ufe0f\u200d\U0001f525 \U0001f3f4\U000e0067\U000e0062\U000e0073\U000e0063\U000e0074\U000e007f"
+        self.sql("UPDATE items SET name = ?, body = ?, qty = ?", persian, emoji, "ad\u200dmin")
+        self.open(prefix="items/")
+        self.assertEqual(self.texts(f"{CELLS} > span"), ["1", persian, emoji, "ad\\u{200d}min"])
+        self.assertEqual(self.texts(f"{CELLS} > :dir(rtl)"), [persian])
+        self.pictures("joined")
