@@ -110,11 +110,17 @@ export class Layout {
    */
   show(target, key, row) {
     this.#widen("", Math.min(key.length, WIDEST_KEY));
-    const cells = columnsOf(row).slice(0, MOST).map(([name, text], nth) => {
+    const columns = columnsOf(row);
+    const cells = columns.slice(0, MOST).map(([name, text], nth) => {
       const label = name === this.#names[nth] ? "" : `${name} `;
       const width = label.length + this.#widen(tableOf(key) + name, Math.min((text ?? "NULL").length, WIDEST));
       return { label, text: text && cut(text, SHOWN), width: Math.max(width, name.length) };
     });
+    const others = columns.length - cells.length;
+    if (others > 0) {
+      const label = `+${others} more`;
+      cells.push({ label, text: "", width: label.length });
+    }
     if (cells.length === 0) {
       show(target, cut(row, SHOWN));
     } else {

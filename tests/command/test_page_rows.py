@@ -110,3 +110,12 @@ class RowsTest(test_page.BrowserTest, CommandTest):
         self.assertEqual(self.texts(f"{CELLS} > span"), ["1", persian, emoji, "ad\\u{200d}min"])
         self.assertEqual(self.texts(f"{CELLS} > :dir(rtl)"), [persian])
         self.pictures("joined")
+
+    def test_further_columns_have_a_mark(self):
+        for number in range(5, 13):
+            self.sql(f"ALTER TABLE items ADD c{number} DEFAULT 'value {number}'")
+        self.open(prefix="items/")
+        self.assertEqual(self.texts(CELLS)[8:], ["+4 more"])
+        self.click("items/1")
+        self.wait(lambda: "value 12" in self.text("detail-value"))
+        self.pictures("twelve")
