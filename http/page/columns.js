@@ -2,7 +2,7 @@
 
 import { cut, element, show } from "./text.js";
 
-// More would leave each too little space. The details have the others.
+// More would leave each too little space. The details have the others. `COLUMNS` in `columns.rs` is the same number.
 const MOST = 8;
 // The widest column and the widest key, in characters. The first fits a uuid.
 const WIDEST = 36;
@@ -10,7 +10,7 @@ const WIDEST_KEY = 28;
 // Longer values are cut in the table.
 export const SHOWN = 160;
 // A name and its value, whose end may be cut off. A pattern keeps the order of the names, and every digit.
-const COLUMN = /[{,]("(?:[^"\\]|\\.)*"):("(?:[^"\\]|\\.)*(?:"|\\?$)|\{[^}]*\}?|[^,}]*)/gy;
+const COLUMN = /[{,]("(?:[^"\\]|\\.)*"):("[^"\\]*(?:\\.[^"\\]*)*(?:"|\\?$)|\{[^}]*\}?|[^,}]*)/gy;
 
 /** @param {string} json */
 function unquote(json) {
@@ -57,6 +57,23 @@ function showCells(target, cells) {
     line.append(cell);
   }
   target.replaceChildren(line);
+}
+
+/**
+ * Shows all columns of a row, one below the other.
+ * @param {HTMLElement} target
+ * @param {string} row
+ */
+export function showRow(target, row) {
+  // A relay with `--table` may get values that are no rows.
+  if (row.replace(COLUMN, "") !== "}") {
+    show(target, row);
+    return;
+  }
+  const list = document.createElement("div");
+  list.className = "fields";
+  list.append(...columnsOf(row).map(([name, text]) => makeCell(name, text)));
+  target.replaceChildren(list);
 }
 
 /** @param {string} key */
@@ -107,8 +124,9 @@ export class Layout {
    * @param {HTMLElement} target
    * @param {string} key
    * @param {string} row
+   * @param {number} omitted The number of columns that `row` lacks.
    */
-  show(target, key, row) {
+  show(target, key, row, omitted) {
     this.#widen("", Math.min(key.length, WIDEST_KEY));
     const columns = columnsOf(row);
     const cells = columns.slice(0, MOST).map(([name, text], nth) => {
@@ -116,7 +134,7 @@ export class Layout {
       const width = label.length + this.#widen(tableOf(key) + name, Math.min((text ?? "NULL").length, WIDEST));
       return { label, text: text && cut(text, SHOWN), width: Math.max(width, name.length) };
     });
-    const others = columns.length - cells.length;
+    const others = columns.length - cells.length + omitted;
     if (others > 0) {
       const label = `+${others} more`;
       cells.push({ label, text: "", width: label.length });

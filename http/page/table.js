@@ -1,21 +1,25 @@
 // The table of keys. It holds all of them, and draws those that are in view, once a frame at most.
 
 import { Layout, SHOWN, byBytes, naturally } from "./columns.js";
+import { Details } from "./details.js";
 import { cut, element, show } from "./text.js";
 
 // How long a change is marked, in milliseconds.
 const FRESH = 600;
 
-/** @typedef {[key: string, value: string, length: number, revision: number, lease: string]} Put */
+/** @typedef {[key: string, value: string, length: number, revision: number, lease: string, omitted?: number]} Put */
 /** @typedef {Put | [key: string]} Change */
-/** @typedef {{ value: string, length: number, revision: number, lease: string, changed: number }} Entry */
+/**
+ * `length` is that of the whole value. `omitted` is set if the server has shortened a row, and counts the columns that it left out.
+ * @typedef {{ value: string, length: number, revision: number, lease: string, omitted?: number, changed: number }} Entry
+ */
 /** @typedef {{ element: HTMLElement, cells: HTMLElement[], key: string | null, entry: Entry | null, place: number }} Row */
 
 /**
  * What is known of a key. Each change makes a new one.
  * @type {(put: Put, changed: number) => Entry}
  */
-const entry = ([, value, length, revision, lease], changed) => ({ value, length, revision, lease, changed });
+const entry = ([, value, length, revision, lease, omitted], changed) => ({ value, length, revision, lease, omitted, changed });
 
 export class Table {
   #scroller = element("table");
@@ -35,8 +39,7 @@ export class Table {
   #rows = [];
   /** @type {string | null} */
   #chosen = null;
-  /** @type {Entry | string | null} What the details show: an entry, or a deleted key. */
-  #described = null;
+  #details = new Details();
   #isScheduled = false;
   #rowHeight = 28;
   #headHeight = 0;
@@ -240,7 +243,7 @@ export class Table {
     }
     if (row.entry !== current) {
       if (this.#layout) {
-        this.#layout.show(value, key, current.value);
+        this.#layout.show(value, key, current.value, current.omitted ?? 0);
       } else {
         show(value, cut(current.value, SHOWN));
       }
@@ -260,26 +263,13 @@ export class Table {
   /** Shows all that is known of the chosen key. */
   #describe() {
     const chosen = this.#chosen === null ? undefined : this.#entries.get(this.#chosen);
-    const detail = element("detail");
-    detail.hidden = this.#chosen === null;
+    this.#details.show(this.#chosen, chosen, this.#layout !== null);
     const row = this.#rows.find((row) => this.#chosen !== null && row.key === this.#chosen);
     if (row) {
       this.#scroller.setAttribute("aria-activedescendant", row.element.id);
     } else {
       this.#scroller.removeAttribute("aria-activedescendant");
     }
-    if (this.#chosen === null || this.#described === (chosen ?? this.#chosen)) {
-      return;
-    }
-    this.#described = chosen ?? this.#chosen;
-    show(element("detail-key"), this.#chosen);
-    show(element("detail-value"), chosen?.value ?? "");
-    const length = (chosen?.length ?? 0).toLocaleString("en");
-    const isCut = chosen && chosen.value.length < chosen.length;
-    const rest = isCut ? `, of which the first ${chosen.value.length} are shown` : "";
-    element("detail-length").textContent = chosen ? `${length} bytes${rest}` : "the key is deleted";
-    element("detail-revision").textContent = `${chosen?.revision ?? ""}`;
-    element("detail-lease").textContent = chosen?.lease || "none";
   }
 
   /** @param {string | null} key */

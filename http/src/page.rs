@@ -5,6 +5,7 @@
 //!     feed        the keys of a prefix, and then their changes, for one browser
 //!       store       what the feed needs from the program
 //!       rows        keys and values as the page takes them
+//!         columns     the start of each value of a table's row
 //!     monitor     counts writes and watches, once for all browsers
 //!       report      the result, and the part of it that one browser may see
 //!       labels      the selector and the client of each watch
@@ -13,6 +14,7 @@
 //! The page has a feed of its own because it shows a store of any size: it gets a limited number of keys, the first
 //! bytes of each value, and only the newest state of a key that changes quickly.
 
+mod columns;
 mod feed;
 mod labels;
 mod monitor;

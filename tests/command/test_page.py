@@ -11,6 +11,7 @@ import time
 import typing
 import unittest
 
+import httpx
 from selenium.common.exceptions import TimeoutException
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
@@ -20,7 +21,7 @@ import teams
 from browser import browser
 from link import Link
 from processes import LIMIT, PROGRAMS
-from server import Client, Server
+from server import Client, Server, encode
 
 PICTURES = os.environ.get("PICTURES")
 FRAMES = int(os.environ.get("FRAMES", 0))
@@ -287,6 +288,14 @@ class PageTest(BrowserTest):
         for value, (_, cells) in zip(values, self.read_table(), strict=True):
             self.assertTrue(len(cells[1]) >= 40 and value.startswith(cells[1]), cells[1])
 
+    def test_the_details_have_the_whole_value(self):
+        self.client.put_all([(b"a\xff\n+", b"x" * 2003), (b"a\xff\n+b", b"other")])
+        self.open()
+        self.wait(lambda: self.text("count") == "2 keys")
+        self.browser.find_element(By.ID, "table").send_keys(Keys.ARROW_DOWN)
+        self.wait(lambda: self.text("detail-value") == "x" * 2003)
+        self.assert_quiet()
+
     def test_an_alarm_is_shown_until_it_is_disarmed(self):
         self.open()
         self.wait(lambda: self.text("status") == "live")
@@ -340,6 +349,27 @@ class PageTest(BrowserTest):
         self.browser.refresh()
         self.wait(lambda: self.text("count") == "1 key")
         self.assert_quiet()
+
+
+class PermissionTest(unittest.TestCase):
+    def test_a_whole_value_needs_its_permission(self):
+        server = Server(PROGRAMS / "kvwatch-server")
+        self.addCleanup(server.stop)
+        client = Client(server)
+        client.put_all([(b"a", b"x" * 2003), (b"b", b"secret")])
+        for name in ["root", "anna"]:
+            client.call("user/add", {"name": name, "password": "password"}, "auth")
+            client.call("role/add", {"name": name}, "auth")
+            client.call("user/grant", {"user": name, "role": name}, "auth")
+        client.call("role/grant", {"name": "anna", "perm": {"key": encode(b"a"), "range_end": encode(b"b")}}, "auth")
+        client.call("enable", {}, "auth")
+
+        def get(query, login=("anna", "password")):
+            return httpx.get(f"http://{server.page}/events?{query}", auth=login, timeout=LIMIT)
+
+        self.assertIn("x" * 2003, get("key=a").text)
+        self.assertEqual(get("key=a", None).status_code, 401)
+        self.assertRegex(get("prefix=a&key=b").text, "^event: refused")
 
 
 class RulesTest(BrowserTest, teams.SqliteTeams):

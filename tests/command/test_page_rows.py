@@ -2,12 +2,12 @@
 
 import signal
 
-from selenium.webdriver.common.by import By
-
+import httpx
 import test_page
 from browser import browser
 from link import Link
-from processes import CommandTest
+from processes import LIMIT, CommandTest
+from selenium.webdriver.common.by import By
 
 KEYS = "#rows .row:not([hidden]) > :first-child"
 CELLS = "#rows .row:not([hidden]) .columns > *"
@@ -119,3 +119,45 @@ class RowsTest(test_page.BrowserTest, CommandTest):
         self.click("items/1")
         self.wait(lambda: "value 12" in self.text("detail-value"))
         self.pictures("twelve")
+
+    def test_a_long_value_hides_no_column(self):
+        body = "\u00e4 word " * 286 + "."
+        self.sql("UPDATE items SET body = ?", body)
+        self.open(prefix="items/")
+        self.assertEqual(self.texts("#names .columns > *"), ["id", "name", "body", "qty"])
+        self.assertEqual(self.texts(CELLS), ["1", "bolt", body[:40] + "\u2026", "40"])
+        self.click("items/1")
+        self.wait(lambda: self.texts(".fields > * > *") == ["id", "1", "name", "bolt", "body", body, "qty", "40"])
+        self.pictures("long")
+        self.sql("UPDATE items SET body = body || ' The end.'")
+        self.wait(lambda: f"{body} The end." in self.texts(".fields > * > *"))
+
+    def test_details_load_again_after_an_outage(self):
+        self.sql("UPDATE items SET body = ?", "x" * 2003)
+        self.open()
+        self.link.cut()
+        self.click("items/1")
+        self.wait(lambda: "only a part" in self.text("detail-length"))
+        self.link.mend()
+        self.wait(lambda: "x" * 2003 in self.texts(".fields > * > *"))
+        self.assertNotIn("only a part", self.text("detail-length"))
+
+    def test_whole_rows_reveal_nothing_else(self):
+        self.sql("INSERT INTO users VALUES(7, ?, 'hash')", "n" * 2003)
+        (self.directory / "token").write_text("operator")
+        (self.directory / "secret").write_text("s" * 32)
+        server = self.serve(
+            self.file, "--token-file", self.directory / "token", "--jwt-key-file", self.directory / "secret", "--jwt-audience", "shop",
+            "--set", "mine=items", "--grant", "mine.qty=token.sub", "--grant", "users.id=mine.id", "--columns", "users=id,name",
+        )
+
+        def get(key, password="operator"):
+            with httpx.stream("GET", f"{server.url}/events", params={"key": key}, auth=("any", password), timeout=LIMIT) as response:
+                return response.status_code, next((line for line in response.iter_lines() if line.startswith("data: ")), "")
+
+        _, row = get("users/7,7")
+        self.assertIn("n" * 2003, row)
+        self.assertNotIn("hash", row)
+        self.assertEqual(get("users/7,7", "wrong"), (401, ""))
+        for key in ["users/7", "users/", "items/1", "items/40,1", "mine/40,1", "settings/theme", ""]:
+            self.assertEqual(get(key), (200, "data: null"), key)

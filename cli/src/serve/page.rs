@@ -5,6 +5,7 @@ use std::vec;
 
 use axum::http::HeaderMap;
 use bytes::Bytes;
+use kvwatch::mirror::View;
 use kvwatch::source::{Freshness, SourceMirror};
 use kvwatch::{EventRef, Hub, Revision};
 use kvwatch_http::page::{KEYS, Keys, Part, Refusal, Row, Store};
@@ -12,7 +13,7 @@ use kvwatch_rows::encoding::table_prefix;
 
 use super::access::Access;
 use crate::rules::table_name;
-use crate::source::Handle;
+use crate::source::{Handle, Origin};
 
 /// The most keys in one message.
 const PART: usize = 1000;
@@ -21,6 +22,16 @@ pub(super) struct Served {
     pub(super) handle: Handle,
     pub(super) access: Access,
     pub(super) name: String,
+}
+
+impl Served {
+    fn put(&self, key: &[u8], value: &[u8], revision: Revision) -> Row {
+        if self.handle.origin().has_rows {
+            Row::columns(key, value, revision)
+        } else {
+            Row::put(key, value, revision, 0)
+        }
+    }
 }
 
 impl Store for Served {
@@ -45,11 +56,8 @@ impl Store for Served {
     }
 
     async fn begin(&self, prefix: &Bytes) -> Result<Keys<Self::Cursor>, Refusal> {
-        // An older state could lie before the lag that the page has just met.
         let origin = self.handle.origin();
-        let state = origin.state(|_| true).await;
-        let state = state.map_err(|error| Refusal::Closed(error.to_string()))?;
-        let view = state.ok_or_else(|| Refusal::Closed("the source is opened again".to_owned()))?;
+        let view = current_state(&origin).await?;
         // The mirror also lists the rows of each group.
         let mut keys = view
             .prefix(prefix)
@@ -67,10 +75,18 @@ impl Store for Served {
 
     async fn read(&self, mut keys: Self::Cursor) -> Result<Option<Part<Self::Cursor>>, Refusal> {
         let part = keys.by_ref().take(PART);
-        let rows = part.map(|(key, value, revision)| Row::put(&key, &value, revision, 0));
+        let rows = part.map(|(key, value, revision)| self.put(&key, &value, revision));
         let rows = rows.collect();
         let rest = (keys.len() > 0).then_some(keys);
         Ok(Some(Part { rows, rest }))
+    }
+
+    async fn get(&self, key: &Bytes) -> Result<Option<Row>, Refusal> {
+        let origin = self.handle.origin();
+        let view = current_state(&origin).await?;
+        // The mirror also has keys that are not served.
+        let entry = view.entry(key).filter(|_| origin.selector.matches(key));
+        Ok(entry.map(|entry| Row::whole(key, entry.value(), entry.revision(), 0)))
     }
 
     fn row(&self, event: EventRef<'_>) -> Option<Row> {
@@ -81,7 +97,7 @@ impl Store for Served {
             .selector
             .matches(key)
             .then(|| match event.value() {
-                Some(value) => Row::put(key, value, event.revision(), 0),
+                Some(value) => self.put(key, value, event.revision()),
                 None => Row::delete(key),
             })
     }
@@ -121,6 +137,13 @@ impl Store for Served {
     fn freshness(&self) -> Option<Freshness> {
         self.handle.origin().mirror()?.freshness()
     }
+}
+
+async fn current_state(origin: &Origin) -> Result<View, Refusal> {
+    // An older state could lie before the lag that the page has just met.
+    let state = origin.state(|_| true).await;
+    let state = state.map_err(|error| Refusal::Closed(error.to_string()))?;
+    state.ok_or_else(|| Refusal::Closed("the source is opened again".to_owned()))
 }
 
 /// Names a source without its directory, its login and its parameters.

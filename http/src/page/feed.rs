@@ -7,6 +7,7 @@
 //! | `ready` | whether keys are left out | the state's |
 //! | `changes` | a part of the changed keys, in their newest state | in the last part, that of the last change |
 //! | `report` | what the [monitor](super::monitor) counts | |
+//! | `value` | for a request with `key`, the only event: that key with its whole value, or `null` | |
 //! | `refused` | why nothing comes | |
 //!
 //! An id is a [`Bookmark`]. A browser that comes back with it gets the changes since. If the store no longer
@@ -73,6 +74,15 @@ impl<S: Store> Feed<'_, S> {
         if let Err(End::Refused(reason)) = self.send_all(last).await {
             let _ended = self.send("refused", None, &reason).await;
         }
+    }
+
+    /// Sends the whole value of the key that equals the prefix.
+    pub(super) async fn send_value(self) {
+        let _ended = match self.store.get(&self.prefix).await.map_err(End::from) {
+            Ok(row) => self.send("value", None, &row).await,
+            Err(End::Refused(reason)) => self.send("refused", None, &reason).await,
+            Err(End::Quiet) => return,
+        };
     }
 
     async fn send_all(&self, mut last: Option<Bookmark>) -> Result<Infallible, End> {

@@ -19,6 +19,7 @@ use tokio::sync::{Semaphore, watch};
 use super::feed::Feed;
 use super::labels::Labels;
 use super::monitor::Monitor;
+use super::rows;
 use super::store::{Refusal, Store};
 
 /// The most pages that are open at a time. Each takes some memory.
@@ -34,10 +35,11 @@ const JS: &str = "text/javascript; charset=utf-8";
 const SVG: &str = "image/svg+xml";
 
 /// The files beside the page, which have nothing of the store.
-const FILES: [(&str, &str, &str); 9] = [
+const FILES: [(&str, &str, &str); 10] = [
     ("/page.css", CSS, include_str!("../../page/page.css")),
     ("/page.js", JS, include_str!("../../page/page.js")),
     ("/stream.js", JS, include_str!("../../page/stream.js")),
+    ("/details.js", JS, include_str!("../../page/details.js")),
     ("/table.js", JS, include_str!("../../page/table.js")),
     ("/columns.js", JS, include_str!("../../page/columns.js")),
     ("/recent.js", JS, include_str!("../../page/recent.js")),
@@ -135,6 +137,8 @@ fn refuse(refusal: Refusal) -> Response {
 struct Wanted {
     #[serde(default)]
     prefix: String,
+    /// Asks for one whole value, in place of the keys of a prefix. It has a character for each byte.
+    key: Option<String>,
 }
 
 /// Browsers show no reason if a stream is refused, so it is the only event of a stream.
@@ -155,7 +159,15 @@ async fn events<S: Store>(
     let Some(shared) = shared.upgrade() else {
         return refuse(Refusal::Closed("the server stops".to_owned()));
     };
-    let prefix = Bytes::from(wanted.prefix);
+    // A whole value passes the same checks as a stream that has its key as the prefix.
+    let wants_value = wanted.key.is_some();
+    let prefix = match wanted.key.as_deref().map(rows::bytes) {
+        None => Bytes::from(wanted.prefix),
+        Some(Some(key)) => Bytes::from(key),
+        Some(None) => {
+            return refused_stream("`key` needs one character up to U+00FF for each byte");
+        }
+    };
     let viewer = match shared.store.admit(&headers, &prefix).await {
         Ok(viewer) => viewer,
         Err(Refusal::Denied(reason) | Refusal::Closed(reason)) => return refused_stream(&reason),
@@ -179,8 +191,15 @@ async fn events<S: Store>(
             viewer,
             messages,
         };
+        let sending = async {
+            if wants_value {
+                feed.send_value().await;
+            } else {
+                feed.run(last).await;
+            }
+        };
         tokio::select! {
-            () = feed.run(last) => {}
+            () = sending => {}
             _closed = closed.changed() => {}
         }
         drop(permit);

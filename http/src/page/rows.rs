@@ -5,7 +5,9 @@
 
 use serde::Serialize;
 
-/// The bytes of a value that the page gets.
+use super::columns::shorten;
+
+/// The bytes of a value that the page gets for its grid.
 const VALUE_BYTES: usize = 512;
 
 /// A key, and its state if it exists.
@@ -15,19 +17,55 @@ pub enum Row {
     /// The key, the start of its value, the length of the whole value, its revision, and its lease in
     /// hexadecimal, as `etcdctl` prints it. Without a lease it is empty.
     Exists(String, String, usize, u64, String),
+    /// Like `Exists`, for a long row of a table: the start of each of its first columns, and at the end the number
+    /// of further columns.
+    Shortened(String, String, usize, u64, String, usize),
     /// The key alone.
     Deleted([String; 1]),
 }
 
 impl Row {
-    /// A key that exists. Lease 0 means none.
+    /// A key that exists, with the start of its value. Lease 0 means none.
     #[must_use]
     pub fn put(key: &[u8], value: &[u8], revision: u64, lease: i64) -> Self {
-        let lease = match lease {
-            0 => String::new(),
-            lease => format!("{lease:016x}"),
-        };
-        Self::Exists(text(key), text(begin(value)), value.len(), revision, lease)
+        Self::Exists(
+            text(key),
+            text(begin(value)),
+            value.len(),
+            revision,
+            lease_id(lease),
+        )
+    }
+
+    /// Like [`put`](Self::put), with all of the value.
+    #[must_use]
+    pub fn whole(key: &[u8], value: &[u8], revision: u64, lease: i64) -> Self {
+        Self::Exists(
+            text(key),
+            text(value),
+            value.len(),
+            revision,
+            lease_id(lease),
+        )
+    }
+
+    /// Like [`put`](Self::put), for a row of a table.
+    #[must_use]
+    pub fn columns(key: &[u8], row: &[u8], revision: u64) -> Self {
+        if row.len() > VALUE_BYTES
+            && let Some(start) = shorten(row)
+        {
+            let json = text(start.json.as_bytes());
+            return Self::Shortened(
+                text(key),
+                json,
+                row.len(),
+                revision,
+                String::new(),
+                start.omitted,
+            );
+        }
+        Self::put(key, row, revision, 0)
     }
 
     /// A key that was deleted.
@@ -35,6 +73,20 @@ impl Row {
     pub fn delete(key: &[u8]) -> Self {
         Self::Deleted([text(key)])
     }
+}
+
+fn lease_id(lease: i64) -> String {
+    match lease {
+        0 => String::new(),
+        lease => format!("{lease:016x}"),
+    }
+}
+
+/// The inverse of [`text`]. Returns `None` if a character stands for no byte.
+pub(super) fn bytes(text: &str) -> Option<Vec<u8>> {
+    text.chars()
+        .map(|character| u8::try_from(character).ok())
+        .collect()
 }
 
 pub(super) fn text(bytes: &[u8]) -> String {

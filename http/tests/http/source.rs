@@ -214,6 +214,9 @@ mod page {
             let (rows, rest) = (Vec::new(), None);
             Ok(Some(Part { rows, rest }))
         }
+        async fn get(&self, _: &Bytes) -> Result<Option<Row>, Refusal> {
+            Ok(None)
+        }
         fn row(&self, _: EventRef<'_>) -> Option<Row> {
             None
         }
@@ -244,7 +247,9 @@ mod page {
         let mut early = open(&router).await;
         early.expect(&["begin"]).await;
         sink.refused("forbidden");
-        for mut events in [early, open(&router).await] {
+        let value = Request::get("/events?key=a").body(Body::empty()).unwrap();
+        let value = Events::of(router.clone().oneshot(value).await.unwrap());
+        for mut events in [early, open(&router).await, value] {
             events.expect(&["refused"]).await;
             assert_eq!(events.text().await, None);
         }

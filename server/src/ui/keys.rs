@@ -87,6 +87,20 @@ impl page::Store for Shown {
         .await
     }
 
+    async fn get(&self, key: &Bytes) -> Result<Option<Row>, Refusal> {
+        let key = KeyRange::one(key.clone());
+        self.view(move |view| {
+            let mut found = None;
+            view.scan(&key, view.revision(), &mut |kv| {
+                let revision = kv.mod_revision.cast_unsigned();
+                found = Some(Row::whole(&kv.key, &kv.value, revision, kv.lease));
+                ControlFlow::Break(())
+            })?;
+            Ok(found)
+        })
+        .await
+    }
+
     fn row(&self, event: EventRef<'_>) -> Option<Row> {
         let decode = |value| record::decode(event.key_bytes(), value);
         Some(match event.value_bytes().and_then(decode) {

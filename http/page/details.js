@@ -1,0 +1,111 @@
+// The details of the chosen key. The table has only the start of a long value, so they load the whole value.
+
+import { showRow } from "./columns.js";
+import { events } from "./stream.js";
+import { element, show } from "./text.js";
+
+// The least time between two loads of a value that keeps changing, and the wait after a failure, in milliseconds.
+const PAUSE = 500;
+const RETRY = 3000;
+
+/** @typedef {import("./table.js").Entry} Entry */
+
+/** @param {Entry} entry */
+const isWhole = ({ value, length, omitted }) => omitted === undefined && value.length === length;
+
+/** @param {number} time */
+const sleep = (time) => new Promise((resolve) => setTimeout(resolve, time));
+
+/**
+ * Loads a key with its whole value. Returns `undefined` if the key is gone, or if the server does not send it.
+ * @param {string} key
+ * @param {AbortSignal} signal
+ * @returns {Promise<Entry | undefined>}
+ */
+async function load(key, signal) {
+  try {
+    for await (const { name, data } of events({ key }, "", signal)) {
+      if (name === "value" && data) {
+        const [, value, length, revision, lease] = data;
+        return { value, length, revision, lease, changed: 0 };
+      }
+    }
+  } catch {
+    // The header tells what is wrong with the connection.
+  }
+  return undefined;
+}
+
+export class Details {
+  /** @type {string | null} */
+  #key = null;
+  /** @type {Entry | undefined} What the table has of the key. */
+  #entry;
+  #hasRows = false;
+  /** @type {AbortController | null} Set while the whole value is being loaded. */
+  #loading = null;
+  #showsWhole = false;
+
+  /**
+   * Shows a key, or closes the details.
+   * @param {string | null} key
+   * @param {Entry | undefined} entry Missing if the key is deleted.
+   * @param {boolean} hasRows Whether the value is a row of an SQL table.
+   */
+  show(key, entry, hasRows) {
+    if (key === this.#key && entry === this.#entry) {
+      return;
+    }
+    const needsLoad = entry !== undefined && !isWhole(entry);
+    if (key !== this.#key || !needsLoad) {
+      this.#loading?.abort();
+      this.#loading = null;
+      this.#showsWhole = false;
+    }
+    [this.#key, this.#entry, this.#hasRows] = [key, entry, hasRows];
+    element("detail").hidden = key === null;
+    if (key === null) {
+      return;
+    }
+    show(element("detail-key"), key);
+    // A whole value stays, with its own revision, until the next one has arrived. Otherwise it would flicker.
+    if (!this.#showsWhole) {
+      this.#draw(entry);
+    }
+    if (needsLoad && !this.#loading) {
+      this.#loading = new AbortController();
+      this.#follow(key, this.#loading.signal);
+    }
+  }
+
+  /**
+   * Loads the whole value, one request at a time, until it is as new as the table's entry.
+   * @param {string} key
+   * @param {AbortSignal} signal
+   */
+  async #follow(key, signal) {
+    while (!signal.aborted) {
+      const wanted = this.#entry;
+      const whole = await load(key, signal);
+      if (signal.aborted) {
+        return;
+      }
+      this.#showsWhole = whole !== undefined;
+      this.#draw(whole ?? this.#entry);
+      await sleep(whole ? PAUSE : RETRY);
+      if (whole && wanted === this.#entry && !signal.aborted) {
+        this.#loading = null;
+        return;
+      }
+    }
+  }
+
+  /** @param {Entry | undefined} entry */
+  #draw(entry) {
+    (this.#hasRows ? showRow : show)(element("detail-value"), entry?.value ?? "");
+    const rest = entry && !isWhole(entry) ? ", of which only a part is loaded yet" : "";
+    element("detail-length").textContent = entry ? `${entry.length.toLocaleString("en")} bytes${rest}` : "the key is deleted";
+    element("detail-revision").textContent = `${entry?.revision ?? ""}`;
+    element("detail-lease").textContent = entry?.lease || "none";
+  }
+}
