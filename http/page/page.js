@@ -78,10 +78,26 @@ function sayLost(text) {
   say("lost", text);
 }
 
+/** @param {(Node | string)[]} parts */
+function hint(...parts) {
+  const line = document.createElement("span");
+  line.append(...parts);
+  // New links would lose the focus.
+  if (element("hint").textContent !== line.textContent) {
+    element("hint").replaceChildren(line);
+  }
+  element("hint").hidden = parts.length === 0;
+}
+
 function count() {
   const shown = table.size.toLocaleString("en");
-  element("count").textContent =
-    last === null ? `${shown} ${table.size === 1 ? "key" : "keys"}` : `the first ${shown} of ${total.toLocaleString("en")}: type a longer prefix for others`;
+  if (last !== null) {
+    element("count").textContent = `the first ${shown} of ${total.toLocaleString("en")}`;
+    hint("Keys are in text order here, so 10 comes before 2. Type a longer prefix for the others.");
+    return;
+  }
+  element("count").textContent = `${shown} ${table.size === 1 ? "key" : "keys"}`;
+  hint();
 }
 
 /** @param {string[]} prefixes */
@@ -124,7 +140,7 @@ const handlers = {
   },
   ready(isCut) {
     last = isCut ? (arriving.at(-1)?.[0] ?? null) : null;
-    table.replace(arriving, hasRows);
+    table.replace(arriving, hasRows, isCut);
     arriving = [];
     count();
   },
@@ -140,6 +156,14 @@ const handlers = {
   report(data) {
     sayReported(data);
     report(data);
+    if (last !== null && data.total !== undefined) {
+      total = data.total;
+      count();
+      // All keys fit now.
+      if (total <= most) {
+        reload();
+      }
+    }
   },
 };
 
@@ -184,8 +208,9 @@ function reload() {
 /** Switches to the prefix in the input. The old keys go at once, because the new ones may never come. */
 function showPrefix() {
   shownPrefix = prefix.value;
-  table.replace([], hasRows);
+  table.replace([], hasRows, false);
   element("count").textContent = "not loaded yet";
+  hint();
   markTable();
   keepOnly(shownPrefix);
   reload();

@@ -61,9 +61,11 @@ export class Table {
    * Replaces all keys.
    * @param {Put[]} rows
    * @param {boolean} hasRows Whether the values are rows of SQL tables.
+   * @param {boolean} isCut Whether later keys are left out.
    */
-  replace(rows, hasRows) {
-    this.#compare = hasRows ? naturally : byBytes;
+  replace(rows, hasRows, isCut) {
+    // The server cuts the list in the order of bytes. In any other order, the list would have gaps.
+    this.#compare = hasRows && !isCut ? naturally : byBytes;
     this.#layout = hasRows ? new Layout() : null;
     element("keys").classList.toggle("sql", hasRows);
     element("names").textContent = "Value";

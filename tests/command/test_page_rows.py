@@ -161,3 +161,14 @@ class RowsTest(test_page.BrowserTest, CommandTest):
         self.assertEqual(get("users/7,7", "wrong"), (401, ""))
         for key in ["users/7", "users/", "items/1", "items/40,1", "mine/40,1", "settings/theme", ""]:
             self.assertEqual(get(key), (200, "data: null"), key)
+
+    def test_a_cut_list_has_its_order_and_total(self):
+        self.sql("WITH n(n) AS (SELECT 2 UNION ALL SELECT n + 1 FROM n WHERE n < 120000) INSERT INTO items(id) SELECT n FROM n")
+        self.open(prefix="items/")
+        self.assertEqual(self.text("count"), "the first 50,000 of 120,000")
+        self.assertEqual(self.texts(KEYS)[:3], ["items/1", "items/10", "items/100"])
+        self.assertIn("10 comes before 2", self.text("hint"))
+        self.pictures("cut")
+        # The page has none of these rows.
+        self.sql("DELETE FROM items WHERE id BETWEEN 60000 AND 99999")
+        self.wait(lambda: self.text("count") == "the first 50,000 of 80,000")

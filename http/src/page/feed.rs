@@ -6,7 +6,7 @@
 //! | `keys` | a part of the keys, in order | |
 //! | `ready` | whether keys are left out | the state's |
 //! | `changes` | a part of the changed keys, in their newest state | in the last part, that of the last change |
-//! | `report` | what the [monitor](super::monitor) counts | |
+//! | `report` | what the [monitor](super::monitor) counts, and sometimes `total`, the new number of all keys | |
 //! | `value` | for a request with `key`, the only event: that key with its whole value, or `null` | |
 //! | `refused` | why nothing comes | |
 //!
@@ -41,6 +41,9 @@ const PART: usize = 1000;
 
 /// A browser that is further behind gets the keys again, which is less to send.
 const REVISIONS_BEHIND: u64 = 100_000;
+
+/// Counting reads all keys of the prefix, so it may take a twentieth of the time.
+const COUNT_SHARE: u32 = 20;
 
 /// What the stream of a browser needs.
 pub(super) struct Feed<'a, S: Store> {
@@ -94,13 +97,17 @@ impl<S: Store> Feed<'_, S> {
             followed => followed,
         };
         loop {
-            let after = match last.take() {
-                Some(last) => last,
+            let (after, is_cut) = match last.take() {
+                // The first count tells whether the browser has all keys.
+                Some(last) => (last, true),
                 None => self.send_state().await?,
             };
             let options = WatchOptions::new().after(after);
             match hub.watch_with(watched, options) {
-                Ok(watcher) => self.send_changes(&hub, watcher, &mut reports).await?,
+                Ok(watcher) => {
+                    self.send_changes(&hub, watcher, &mut reports, is_cut)
+                        .await?;
+                }
                 Err(WatchError::Closed(_)) => return Err(End::Quiet),
                 Err(
                     WatchError::Compacted { .. }
@@ -129,8 +136,8 @@ impl<S: Store> Feed<'_, S> {
             .map_err(|_| End::Quiet)
     }
 
-    /// Sends the current keys, and returns the bookmark after which their changes begin.
-    async fn send_state(&self) -> Result<Bookmark, End> {
+    /// Sends the current keys, and returns the bookmark after which their changes begin, and whether keys are left out.
+    async fn send_state(&self) -> Result<(Bookmark, bool), End> {
         'state: loop {
             let keys = self.store.begin(&self.prefix).await?;
             let (name, has_rows) = self.store.describe();
@@ -147,20 +154,26 @@ impl<S: Store> Feed<'_, S> {
             }
             let is_cut = rest.is_some();
             self.send("ready", Some(keys.bookmark), &is_cut).await?;
-            return Ok(keys.bookmark);
+            return Ok((keys.bookmark, is_cut));
         }
     }
 
     /// Sends changes and reports, until the keys have to be sent again.
+    ///
+    /// A browser that lacks keys cannot tell an insert from an update, so the keys are counted for it while `is_cut`.
     async fn send_changes(
         &self,
         hub: &Hub,
         mut watcher: Watcher,
         reports: &mut Reports,
+        mut is_cut: bool,
     ) -> Result<(), End> {
         let visible = Selector::prefix(&self.prefix);
         self.monitor.labels.insert(&watcher, &visible, Client::Page);
         let mut next = Instant::now();
+        // An earlier stream may have ended between a change and its count.
+        let mut has_changed = true;
+        let mut next_count = Instant::now();
         loop {
             let ready = async {
                 sleep_until(next).await;
@@ -174,7 +187,16 @@ impl<S: Store> Feed<'_, S> {
                 },
                 report = reports.next() => {
                     self.store.check(&self.viewer).await?;
-                    self.send("report", None, &report.to_json(&visible)).await?;
+                    let mut report = report.to_json(&visible);
+                    let now = Instant::now();
+                    if is_cut && has_changed && next_count <= now {
+                        let total = self.store.begin(&self.prefix).await?.count;
+                        report["total"] = total.into();
+                        is_cut = total > KEYS as u64;
+                        has_changed = false;
+                        next_count = now + now.elapsed() * COUNT_SHARE;
+                    }
+                    self.send("report", None, &report).await?;
                     continue;
                 }
             }
@@ -182,6 +204,7 @@ impl<S: Store> Feed<'_, S> {
                 return Ok(());
             };
             let rows = self.send_parts(&batch).await?;
+            has_changed = true;
             let bookmark = watcher.bookmark();
             self.send("changes", Some(bookmark), &rows).await?;
             if hub.revision().saturating_sub(bookmark.revision) > REVISIONS_BEHIND {
