@@ -15,6 +15,8 @@ const RETRY = 3000;
 const OVERDUE = 5000;
 // The wait for the next letter of a prefix.
 const TYPING = 200;
+// The most tables in the hint for a search without a table.
+const SUGGESTIONS = 3;
 
 const table = new Table();
 const prefix = /** @type {HTMLInputElement} */ (element("prefix"));
@@ -32,6 +34,8 @@ let arriving = [];
 let most = 0;
 let total = 0;
 let hasRows = false;
+/** @type {string[]} The prefix of each table. */
+let tables = [];
 /** @type {string | null} The last key that is shown, if there are more. */
 let last = null;
 
@@ -97,7 +101,13 @@ function count() {
     return;
   }
   element("count").textContent = `${shown} ${table.size === 1 ? "key" : "keys"}`;
-  hint();
+  const lacksTable = hasRows && shownPrefix !== "" && !tables.some((start) => start.startsWith(shownPrefix) || shownPrefix.startsWith(start));
+  if (table.size === 0 && lacksTable) {
+    const links = tables.slice(0, SUGGESTIONS).flatMap((start, nth) => [nth === 0 ? " Try " : " or ", link(start + shownPrefix)]);
+    hint("The search matches the start of a key, which is table/key.", ...links);
+  } else {
+    hint();
+  }
 }
 
 /** @param {string[]} prefixes */
@@ -107,29 +117,33 @@ function listTables(prefixes) {
   // New links would lose the focus.
   if (list.dataset.prefixes !== prefixes.join()) {
     list.dataset.prefixes = prefixes.join();
-    list.replaceChildren(...["", ...prefixes].map(linkTo));
+    list.replaceChildren(...["", ...prefixes].map(linkToTable));
   }
   markTable();
 }
 
 function markTable() {
-  for (const link of Array.from(element("tables").querySelectorAll("a"))) {
-    link.ariaCurrent = `${decodeURIComponent(link.hash.slice(1)) === shownPrefix}`;
+  for (const anchor of Array.from(element("tables").querySelectorAll("a"))) {
+    anchor.ariaCurrent = `${decodeURIComponent(anchor.hash.slice(1)) === shownPrefix}`;
   }
 }
 
-/** @param {string} start The prefix of a table, or empty for all of them. */
-function linkTo(start) {
-  const textContent = decodeURIComponent(start.slice(0, -1)) || "all tables";
+/**
+ * Makes a link to the keys with a prefix.
+ * @param {string} start
+ */
+function link(start, textContent = start) {
   return Object.assign(document.createElement("a"), { href: `#${encodeURIComponent(start)}`, textContent });
 }
+
+/** @param {string} start The prefix of a table, or empty for all of them. */
+const linkToTable = (start) => link(start, decodeURIComponent(start.slice(0, -1)) || "all tables");
 
 /** @type {Record<string, ((data: any) => void) | undefined>} */
 const handlers = {
   begin(start) {
     arriving = [];
     let name;
-    let tables;
     [most, total, name, hasRows, tables] = start;
     listTables(tables);
     element("source").textContent = name;

@@ -172,3 +172,13 @@ class RowsTest(test_page.BrowserTest, CommandTest):
         # The page has none of these rows.
         self.sql("DELETE FROM items WHERE id BETWEEN 60000 AND 99999")
         self.wait(lambda: self.text("count") == "the first 50,000 of 80,000")
+
+    def test_a_search_without_a_table_gets_a_hint(self):
+        self.sql("INSERT INTO items(id) VALUES(12345)")
+        self.open()
+        self.browser.find_element(By.ID, "prefix").send_keys("12345")
+        self.wait(lambda: "table/key. Try items/12345 or settings/12345" in self.text("keys"))
+        self.pictures("search")
+        self.browser.find_element(By.LINK_TEXT, "items/12345").click()
+        self.wait(lambda: self.texts(KEYS) == ["items/12345"])
+        self.assertEqual(self.text("hint"), "")
