@@ -53,16 +53,16 @@
 //! A [`Watcher`] is a `Stream`, and it and the [`Publisher`] have async methods. That is enough on any executor, without a feature.
 //! Two features add adapters for a runtime:
 //!
-//! | `tokio` | faster wakes from task to task, also for a plain `Watcher`, and the stream `kvwatch::tokio::WatchStream` | whenever you use tokio |
+//! | feature | adds | turn it on |
 //! | --- | --- | --- |
-//! | `tokio` | faster wakes from task to task, also for a plain `Watcher`. `kvwatch::tokio::WatchStream` uses tokio's cooperative budget, and has timeouts on its clock | whenever you use tokio. Take the adapter if one task selects from many busy watchers |
+//! | `tokio` | faster wakes from task to task, also for a plain `Watcher`, and the stream `kvwatch::tokio::WatchStream` | whenever you use tokio |
+//! | `async-std` | `kvwatch::async_std::WatchStream`, with timeouts on the clock of async-std, which is discontinued | if you want those timeouts |
+//!
 //! `kvwatch::tokio::WatchStream` uses tokio's cooperative budget, and has timeouts on tokio's clock. Use it if one
 //! task selects from many busy watchers. Both runtime modules also have `wait_for` with a timeout.
 //!
 //! With the feature `tokio`, a worker thread that wakes a watcher also spawns an empty task, so that other workers
 //! can steal the watcher's task: see [the guarantees](guide::guarantees#empty-tasks-on-tokio).
-//!
-//! Both modules also have `wait_for` with a timeout.
 //!
 //! # Built on watchers
 //!
