@@ -285,8 +285,8 @@ impl Builder {
         self.config.replay.is_open()
     }
 
-    /// Returns a builder for the next engine of a restored store. It has these limits, but a new epoch, revision 0,
-    /// and no lineage or replay source.
+    /// Returns a builder for the next engine of a restored store. The new builder has a new epoch, starts at revision
+    /// 0, and has no lineage or replay source. It copies every other option from this builder.
     ///
     /// ```
     /// # use kvwatch_core::Builder;
@@ -321,10 +321,16 @@ impl Builder {
 
     /// Sets whether publishing and receiving threads may also dispatch events. Default: `true`.
     ///
-    /// Inline dispatch halves the latency of a single event, but **runs wakers inside `publish`**. Turn it
-    /// off if a commit must not wait while many watchers are matched, if wakers may block, or if watchers run
-    /// at a low priority on a busy machine. A publish then only hands its events to the dispatcher, and
+    /// Inline dispatch halves the latency of a single event, but **runs wakers inside `publish`**. Turn it off if a
+    /// commit must not wait while many watchers are matched, if wakers may block, or if watchers run at a low priority
+    /// on a busy machine. A publish then only hands its events to the dispatcher, and
     /// [`try_recv`](crate::Watcher::try_recv) finds them only once they are dispatched.
+    ///
+    /// **Turning it off also removes the protection against bursts.** Some watchers lose events if their queue
+    /// overflows: those with [`Overflow::Cancel`](crate::Overflow::Cancel), and all watchers if the history is smaller
+    /// than [the publisher's queue](Self::ingress_capacity). With inline dispatch, the publisher dispatches before the
+    /// waiting events could fill such a watcher's queue. Without it, events pile up while the dispatcher is delayed,
+    /// and can then overflow the queue of even a fast watcher.
     ///
     /// Wakers must return promptly either way. Without inline dispatch, a blocking waker delays the dispatcher, and
     /// publishing continues until the publisher's queue is full.
@@ -334,13 +340,14 @@ impl Builder {
     ///
     /// - The publisher's queue is full.
     /// - A thread waits for the published revision, as in [`Publisher::flush`].
-    /// - A burst of undispatched events could overflow a watcher that cannot catch up from the history, such as a
-    ///   watcher with [`Overflow::Cancel`](crate::Overflow::Cancel).
+    /// - A watcher needs the protection against bursts.
+    /// - No watcher wants the waiting events, so dispatching only adds them to the history.
     /// - No dispatcher runs.
     ///
-    /// Above about 100,000 events per second, `publish` only queues its events. A watcher that has just received
-    /// events dispatches the next ones for all watchers, inside its receive call. That watcher busy-waits between
-    /// events instead of sleeping, except on a machine with a single core.
+    /// Apart from these cases, above about 100,000 events per second, `publish` only queues its events. If the
+    /// dispatcher has a thread of its own, a watcher that has just received events then dispatches the next ones for
+    /// all watchers, inside its receive call. That watcher busy-waits between events instead of sleeping, except on a
+    /// machine with a single core.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};

@@ -78,7 +78,8 @@ pub enum Overflow {
     /// events. A watch that starts in the past catches up first, and can overflow only after that.
     ///
     /// On tokio, turn on the feature `tokio`. Without it, the wake of the watcher's task goes through another thread,
-    /// and a burst of events can overflow the queue before the task runs.
+    /// and a burst of events can overflow the queue before the task runs. A burst can also overflow the queue if
+    /// [`inline_dispatch`](crate::Builder::inline_dispatch) is off.
     Cancel,
 }
 
