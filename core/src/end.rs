@@ -36,12 +36,16 @@ pub enum EndReason {
     /// Everything published was delivered first. Read the store again, and watch the hub of its new
     /// engine.
     SourceReset,
-    /// The publisher was shut down or dropped, and the store may have a commit that was never published.
+    /// The engine has ended, and the store may have a commit that was never published.
     ///
-    /// A publish was cancelled or failed, or a [`Permit`](crate::Permit) or a [`Draft`](crate::Draft) was dropped.
-    /// Everything published was delivered first, and the watcher's bookmark is still before the missing commit. To
-    /// get that commit, resume from the bookmark on an engine that replays the store's log, or on another node.
-    /// Otherwise, read the store again.
+    /// A publish under the store's own revision was cancelled or failed, or a [`Permit`](crate::Permit) or a
+    /// [`Draft`](crate::Draft) was dropped, and then the publisher was shut down or dropped. An engine with a
+    /// [`Replay`](crate::Replay) source also ends this way without a shutdown, if it assigns the revisions and a
+    /// publish is cancelled or follows a dropped permit or draft.
+    ///
+    /// Everything published was delivered first, and the watcher's bookmark is still before the missing commit. To get
+    /// that commit, resume from the bookmark on an engine that replays the store's log, or on another node. Otherwise,
+    /// read the store again.
     Unpublished,
 }
 

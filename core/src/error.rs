@@ -158,8 +158,8 @@ pub enum WatchError {
         /// The oldest start revision available.
         oldest: Revision,
     },
-    /// The bookmark belongs to another epoch, because the store was replaced or rolled back. Read the
-    /// store, and watch from the current revision.
+    /// The bookmark belongs to another epoch, because the store was replaced or rolled back, or has restarted without a
+    /// [`Lineage`](crate::Lineage). Read the store, and watch from the current revision.
     OtherEpoch {
         /// The epoch of the bookmark.
         requested: u64,
@@ -250,6 +250,10 @@ pub type Entries = Vec<(Revision, Vec<Change>)>;
 /// The error returned by a failed publish. [`into_input`](Self::into_input) returns the changes.
 ///
 /// None of the changes was published, and no revision was used.
+///
+/// **If the engine was to assign the revision, watchers are not told of the failure.** Retry before you publish any
+/// later change, or watchers miss the commit without a lag. The engine does remember a failed publish under the store's
+/// own revision: see [`publish_transactions`](crate::Publisher::publish_transactions).
 ///
 /// ```
 /// # use kvwatch_core::{Builder, Change, PublishErrorKind};

@@ -61,10 +61,14 @@ pub use permit::{Permit, ReserveError};
 /// added to the history and to the queues of the matching watchers. Slow watchers never delay a publish. If
 /// dispatching falls behind, the publisher's queue fills up, and the methods above wait for capacity.
 ///
-/// To avoid or limit that wait, call [`try_publish`](Self::try_publish) or
-/// [`publish_timeout`](Self::publish_timeout). For a transaction, call [`try_reserve`](Self::try_reserve) or
-/// [`reserve_timeout`](Self::reserve_timeout) first and publish through the [`Permit`]. The
-/// [lossy](Self::publish_lossy) variants drop the changes instead of waiting, and report a lag to every watcher.
+/// To avoid or limit that wait, call [`try_publish`](Self::try_publish) or [`publish_timeout`](Self::publish_timeout).
+/// For a transaction, call [`try_reserve`](Self::try_reserve) or [`reserve_timeout`](Self::reserve_timeout) first and
+/// publish through the [`Permit`]. The [lossy](Self::publish_lossy) variants drop the changes instead of waiting, and
+/// report a lag to every watcher.
+///
+/// **If a publish fails and the engine was to assign its revision, watchers are not told.** Retry it before you publish
+/// any later change, or watchers miss the commit without a lag. The engine does remember a failed publish under the
+/// store's own revision: see [`publish_transactions`](Self::publish_transactions).
 ///
 /// # Shutdown
 ///

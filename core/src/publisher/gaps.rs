@@ -25,9 +25,9 @@ impl Publisher {
     /// Use this if the store knows neither the changes nor their result. If it can compare its states before and
     /// after, use [`resync`](Self::resync), which spares every watcher a read of the store.
     ///
-    /// Suppose that revisions 5 to 7 are lost. A later watch that starts at 5 also gets the lag. A watch that starts
-    /// at 6 is refused as compacted. If it registers before the loss has been dispatched, it gets a lag for 6 and 7
-    /// instead. Adjacent losses are merged into one lag.
+    /// Suppose that revisions 5 to 7 are lost, and no replay source has them. A later watch that starts at 5 also gets
+    /// the lag. A watch that starts at 6 is refused as compacted. If it registers before the loss has been dispatched,
+    /// it gets a lag for 6 and 7 instead. Adjacent losses are merged into one lag.
     ///
     /// If the engine has a [`Replay`](crate::Replay) source, watchers ask it for the lost revisions before they
     /// report a lag. The source must return [`Compacted`](crate::ReplayError::Compacted) unless it has all changes of
@@ -97,14 +97,15 @@ impl Publisher {
     ///   difference, so a watcher of deletes would never learn of the delete.
     /// - The watcher starts at 3 to 32, and has registered before the resync was dispatched.
     /// - The engine keeps no history, or the watcher is so far behind that the history no longer has the resync.
-    /// - A lossy publish has dropped changes right before the resync, and that drop was not dispatched yet. If it was
-    ///   dispatched, the watcher gets a lag for the drop, then the healing lag, and then the difference.
+    /// - The revisions right before the resync were [lost](Self::lost), or dropped by a lossy publish, and that gap was
+    ///   not dispatched yet. If it was dispatched, the watcher gets a lag for the gap, then the healing lag, and then
+    ///   the difference.
     ///
     /// If `revision` is the next revision, there is no gap, and the difference is an ordinary transaction.
     ///
-    /// If an earlier publish failed or was cancelled, or a write is [in doubt](super::Permit#a-dropped-permit), the
-    /// engine first reports that write as [lost](Self::lost). The store may have applied the write before the jump,
-    /// and the difference would then lack it.
+    /// If an earlier publish under the store's own revision failed or was cancelled, or a write is
+    /// [in doubt](super::Permit#a-dropped-permit), the engine first reports that write as [lost](Self::lost). The store
+    /// may have applied the write before the jump, and the difference would then lack it.
     ///
     /// Watchers do not ask the [`Replay`](crate::Replay) source for the skipped revisions while the history has the
     /// resync, but they do afterwards. The source's [`oldest`](crate::Replay::oldest) must then be above `revision`,
@@ -172,8 +173,12 @@ impl Publisher {
     /// ```
     ///
     /// # Errors
-    /// [`Timeout`](WaitError::Timeout): the reset continues in the background, and the replay source
-    /// may still be read. [`Closed`](WaitError::Closed): the dispatcher had already stopped.
+    /// [`Timeout`](WaitError::Timeout): the reset continues in the background, and the replay source may still be read.
+    /// **Do not change the store yet.** Keep a hub, and wait until [`Hub::ended`](crate::Hub::ended) or
+    /// [`Hub::end_reason`](crate::Hub::end_reason) returns [`EndReason::SourceReset`]. The last read has then returned.
+    ///
+    /// [`Closed`](WaitError::Closed): the dispatcher had already stopped. No new read of the replay source starts, but
+    /// the call has not waited for a running one.
     pub fn reset(mut self, timeout: Duration) -> Result<(), WaitError> {
         self.close_replay();
         self.end(EndReason::SourceReset, timeout)

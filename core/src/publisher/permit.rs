@@ -39,11 +39,15 @@ use crate::error::{Entries, PublishError};
 ///
 /// | next comes | watchers get |
 /// | --- | --- |
-/// | a publish that the engine numbers | a lag, which takes a revision of its own. After revision 1, the lag is 2 and the publish gets 3. If the write has not committed, the engine now counts ahead of the store, and mirrors report that their reads are too old |
+/// | a publish that the engine numbers | a lag, which takes a revision of its own |
 /// | the same, with a [`Replay`](crate::Replay) source | the end [`EndReason::Unpublished`], because the engine cannot know the log's next revision |
 /// | a publish of the store's own revision | a lag if it skips a number, even with sparse revisions |
 /// | [`Publisher::lost`] with the store's last revision | a lag if that revision is unpublished |
 /// | a shutdown | the end [`EndReason::Unpublished`] |
+///
+/// In the first case, after revision 1, the lag is 2 and the publish gets 3. If the write in doubt has not committed,
+/// the store calls that publish 2. The engine then counts ahead of the store, and mirrors reject their reads of the
+/// store as too old.
 // It has no `Drop`, which would extend its borrow: a store could then not call `lost` after a failed commit.
 #[derive(Debug)]
 #[must_use = "a dropped permit can cause a lag: publish through it, or call `abort`"]

@@ -37,6 +37,9 @@ impl Publisher {
     /// Like [`publish`](Self::publish) but never waits for capacity. For a transaction, call
     /// [`try_reserve`](Self::try_reserve).
     ///
+    /// **Watchers are not told if this call fails.** If the store has committed the change, publish it again before any
+    /// later change. To give watchers a lag instead, use [`publish_lossy`](Self::publish_lossy).
+    ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, PublishErrorKind};
     /// # let (mut publisher, hub) = Builder::new().spawn()?;
@@ -60,6 +63,8 @@ impl Publisher {
 
     /// Like [`publish`](Self::publish) but waits at most `timeout` for capacity. For a transaction, call
     /// [`reserve_timeout`](Self::reserve_timeout).
+    ///
+    /// **Watchers are not told if this call fails:** see [`try_publish`](Self::try_publish).
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -182,8 +187,12 @@ impl Publisher {
         Hub::new(Arc::clone(self.sender.engine()))
     }
 
-    /// Removes everything below `revision` from the history, so that no later watch can start below it.
-    /// Watchers that have not yet read the removed events get a lag. Live watchers are not affected.
+    /// Removes everything below `revision` from the history. Events that are already in a watcher's queue are still
+    /// delivered.
+    ///
+    /// A later watch that starts below `revision` is refused as compacted, and a watcher that still has to read the
+    /// removed events from the history gets a lag. This call does not trim the store's own log: if a
+    /// [`Replay`](crate::Replay) source has the events, such watchers read them from that source instead.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, WatchError, WatchOptions};
