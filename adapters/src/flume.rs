@@ -1,10 +1,11 @@
 //! Forwards watchers into flume channels, to share one watch among a pool of workers or to receive
 //! several watches from one channel. Requires the `flume` feature.
 //!
-//! [`forward`] runs on your thread and [`forward_async`] in your task; neither spawns anything. You
-//! create the channel, and its capacity provides the backpressure. While the channel is full,
-//! forwarding waits and the watcher falls behind. The watcher then catches up from the history, so a
-//! full channel drops no event.
+//! [`forward`] runs on your thread and [`forward_async`] in your task; neither spawns anything. You create the channel,
+//! and its capacity provides the backpressure. While the channel is full, forwarding waits and the watcher falls
+//! behind. The watcher later catches up from the history. If the history no longer has its next event, the channel gets
+//! a lag in place of the missed events. A watcher with [`Overflow::Cancel`](crate::Overflow::Cancel) ends as soon as
+//! its own queue overflows.
 //!
 //! ```
 //! use kvwatch::flume::forward;

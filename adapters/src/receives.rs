@@ -64,19 +64,20 @@ macro_rules! impl_receives {
             /// Waits for the next item, blocking the thread.
             ///
             /// # Errors
-            /// `Closed` once the watcher has ended, and on every later call. After any other error,
-            /// such as a lag, the next call continues.
+            /// `Closed` once the watcher has ended, and on every later call. After any other error, the next call
+            /// continues. A lag is such an error, except for receivers that deliver whole states, such as
+            /// `StateWatcher`: they deliver the state again instead.
             pub fn recv(&mut self) -> Result<$item, $error> {
                 $crate::receives::block_receiver(self, None, Self::watcher, Self::poll_recv)
                     .expect("a wait without a deadline completes")
             }
 
-            /// Receives the next item without waiting for a publish. Like `Watcher::try_recv`, it finds every
-            /// published event.
+            /// Receives the next item without waiting for a publish. Like `Watcher::try_recv`, it finds every published
+            /// event, unless the store's log is unavailable or inline dispatch is off. A `StateWatcher` or
+            /// `SourceStateWatcher` also returns `Empty` while it waits for its mirror to provide a state.
             ///
-            /// If the item is a state from a mirror, it is available only once that mirror has applied it. This call
-            /// keeps the waker of an earlier [`poll_recv`](Self::poll_recv), which is still woken for the following
-            /// item.
+            /// This call keeps the waker of an earlier [`poll_recv`](Self::poll_recv), which is still woken for the
+            /// following item.
             ///
             /// # Errors
             /// `Empty` if no item is available, and the errors of [`recv`](Self::recv).
@@ -157,18 +158,22 @@ macro_rules! impl_receives {
                 $crate::receives::items(self, Self::watcher)
             }
 
-            /// The position from which a later watch resumes. Every change up to it was received or reported as
-            /// missed.
+            /// The position from which a later watch resumes. Every change up to it was received or reported as missed.
+            /// `Latest` and `ChangedKeys` may also have replaced it by a later change to the same key, which is still
+            /// to be delivered.
             ///
             /// In the middle of a transaction, the bookmark stays before that transaction, so a later watch delivers
             /// the whole transaction again.
             ///
-            /// If you save a copy of the data with its bookmark, do so only right after the bookmark has moved. At
-            /// other times, the copy may hold half of a transaction. If a restore of the store then undoes that
-            /// transaction, the bookmark is still valid, and those changes stay in your copy.
+            /// If you save a copy of the data with its bookmark, do so between two transactions, for example right
+            /// after [`try_recv`](Self::try_recv) has returned `Empty`. Otherwise the copy may hold changes above the
+            /// bookmark. If a restore of the store then undoes those changes, the bookmark is still valid, and they
+            /// stay in your copy. With `Latest`, save only while `buffered_keys` is 0, because the copy may otherwise
+            /// lack a replaced change.
             ///
-            /// A receiver that starts with a state has no position until it has delivered that state. Until then,
-            /// this returns a bookmark that every hub refuses.
+            /// If the receiver's first item is a whole state, as with `StateWatcher`, this returns a bookmark that
+            /// every hub refuses until that state is delivered. The bookmark of any other receiver is valid from the
+            /// start.
             #[must_use]
             pub fn bookmark(&self) -> $crate::Bookmark {
                 self.position()

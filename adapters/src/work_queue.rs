@@ -128,7 +128,11 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
         self.add_after_at(key, self.delay, now);
     }
 
-    /// Adds a key to be processed after a delay, whether it changes or not.
+    /// Adds a key to be processed after a delay, even if it does not change.
+    ///
+    /// A key has one due time, and the earlier one wins. If [`add`](Self::add) makes the key due sooner, it is
+    /// processed then, and not again after this delay. To keep a periodic check, call this method each time you process
+    /// the key.
     ///
     /// ```
     /// # use kvwatch::WorkQueue;

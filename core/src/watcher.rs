@@ -109,7 +109,8 @@ impl Watcher {
         Ok(self.receiver.pop())
     }
 
-    /// Returns the next event without waiting for a publish. After `publish` returns, `try_recv` finds the event.
+    /// Returns the next event without waiting for a publish. After `publish` returns, `try_recv` finds the event,
+    /// except in the two cases under Errors.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, TryRecvError};

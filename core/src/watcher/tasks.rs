@@ -22,9 +22,8 @@ impl Watcher {
     /// Waits for the next event without blocking the thread. It works on any executor and needs no
     /// runtime.
     ///
-    /// A watcher that always has events yields to other tasks after every 256 events: the future
-    /// returns `Pending` once and wakes its task immediately. [`poll_recv`](Self::poll_recv) never
-    /// yields.
+    /// A watcher that always has events yields to other tasks after every 256 events: the future returns `Pending` once
+    /// and wakes its task immediately. [`poll_recv`](Self::poll_recv) has no such limit.
     ///
     /// Cancel safe: a dropped future has received nothing, and the next receive returns the event. To
     /// limit the wait, wrap it in your runtime's timeout.
@@ -83,9 +82,9 @@ impl Watcher {
         Ok(self.pop_all())
     }
 
-    /// Turns this into a [`Stream`] of transactions. Each item is a `Vec` with the matching events of
-    /// one transaction, in order. A consumer that stores the bookmark of the last item never misses
-    /// part of a transaction.
+    /// Turns this into a [`Stream`] of transactions. Each item is a `Vec` with the matching events of one transaction,
+    /// in order. After you have handled an item, save the watcher's bookmark, `stream.get_ref().bookmark()`. It never
+    /// stands in the middle of a transaction.
     ///
     /// ```
     /// use futures::StreamExt;
