@@ -33,13 +33,17 @@
 //!
 //! # Requirements for the store
 //!
-//! To resume, a subscription needs the events since its last acknowledgement. After a restart of the
-//! store, they come from a [`Replay`](crate::Replay) source. Without one, only a subscription that was
-//! up to date can resume. Opening any other fails with [`WatchError::Compacted`].
+//! By default, each start of the store begins a new epoch, so opening an existing subscription after a restart fails
+//! with [`WatchError::OtherEpoch`]. To accept earlier positions, the store keeps a [`Lineage`](crate::Lineage), or sets
+//! a fixed [`epoch`](crate::Builder::epoch).
 //!
-//! A store that may lose its last commits needs a [`Lineage`](crate::Lineage). If a subscription has
-//! acknowledged a lost commit, opening then fails with [`WatchError::RolledBack`]. Without a lineage,
-//! the subscription silently misses as many new events as were lost.
+//! To resume, a subscription also needs the events since its last acknowledgement. After a restart of the store, they
+//! come from a [`Replay`](crate::Replay) source. Without one, only a subscription that was up to date can resume.
+//! Opening any other fails with [`WatchError::Compacted`].
+//!
+//! If a store with a lineage loses its last commits, and a subscription has acknowledged one of them, opening fails
+//! with [`WatchError::RolledBack`]. **A fixed epoch cannot detect that loss:** the subscription silently misses the new
+//! commits that reuse the lost revisions.
 
 mod file;
 mod partial;
@@ -299,8 +303,10 @@ impl<P: Positions> Subscription<P> {
     /// call in the middle of a transaction can cost two writes: the position, and the acknowledged part of the
     /// transaction.
     ///
-    /// Also call it periodically while no event arrives, so that the position keeps up with the store and older
-    /// history can be discarded.
+    /// Also call it periodically while no event arrives, so that the position keeps up with commits to other keys. A
+    /// position does not keep the engine from removing old events. Once the events after it are gone from the history
+    /// and the store's log, [`open`](Self::open) fails with [`Compacted`](WatchError::Compacted), even if none of them
+    /// matched.
     ///
     /// The call blocks the thread: [`FilePositions`] syncs to disk twice. In a task, call it where blocking
     /// is allowed, such as in tokio's `spawn_blocking`.

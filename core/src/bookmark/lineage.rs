@@ -13,12 +13,14 @@ const MAX_EPOCHS: usize = 1_000;
 
 /// The earlier epochs of a store, each with its last surviving revision.
 ///
-/// Keep a lineage if the store can lose its last commits, for example in a power failure. Such a store
-/// reuses the lost revisions: if it falls back to revision 3, a consumer that has handled revision 5
-/// would silently miss the new revisions 4 and 5. With a lineage, the engine accepts bookmarks up to
-/// the surviving revision, and refuses later ones with
-/// [`WatchError::RolledBack`](crate::WatchError::RolledBack). This also covers restored backups,
-/// because a backup contains its own lineage.
+/// Keep a lineage if the store can lose its last commits, for example in a power failure. Such a store reuses the lost
+/// revisions. Suppose that it falls back to revision 3. With the same [`epoch`](crate::Builder::epoch) for every start,
+/// a consumer that has handled revision 5 would silently miss the new revisions 4 and 5. With the default, a new epoch
+/// for every start, the engine would refuse all earlier bookmarks.
+///
+/// With a lineage, the engine accepts bookmarks up to the surviving revision, and refuses later ones with
+/// [`WatchError::RolledBack`](crate::WatchError::RolledBack). This also covers restored backups, because a backup
+/// contains its own lineage.
 ///
 /// At each start:
 ///
