@@ -60,16 +60,25 @@
 //! or reload, and the view's revision never goes backwards. The driver applies all available events
 //! together, so not every revision gets its own view.
 //!
-//! These promises are exact if the store passes its own revision to each publish. The mirror trusts the revision of a
-//! read from the first call of `publish_transactions` on. With a source, a `Committer`, sparse revisions or a
-//! [`Replay`](crate::Replay) source, it does so from the start. Otherwise, if a mirror may read during the engine's first
-//! commit, call `publish_transactions(publishing::Entries::new())` once at the start. That call publishes nothing, and
-//! declares that the store has its own revisions.
+//! These promises are exact if the store passes its own revision to each publish. The mirror then *trusts* the revision
+//! of a read: it skips the events up to that revision. It decides by the store's calls:
+//!
+//! - `publish_transactions`, `resync` and a draft with `at` pass the store's revisions. The mirror trusts reads from
+//!   the first such call on.
+//! - `publish`, `publish_transaction` and a draft without `at` let the engine assign the revision. After one such call,
+//!   mirrors of that engine never trust a read again, even if the engine has a replay source or sparse revisions.
+//! - Before the first publish, the mirror trusts reads only with a source, a `Committer`, sparse revisions or a
+//!   [`Replay`](crate::Replay) source.
+//!
+//! If your store passes its own revisions, and a mirror may read during the engine's first commit, call
+//! `publish_transactions(publishing::Entries::new())` once at the start. That call publishes nothing, and makes the
+//! mirror trust that read.
 //!
 //! If the engine assigns the revisions, as with `publish`, the two counters can differ. For example, a commit that
 //! publishes nothing leaves the store at 8 and the hub at 7. Trusting a read at 8 would skip the event that the engine
 //! numbers 8. The mirror therefore takes that read as revision 7, the hub's revision before the read, and applies every
-//! later event. It loses no change, but has two costs:
+//! later event. It shows the view only once it has applied the events that were published during the read. This loses
+//! no change, unless the read comes from [a replica that is behind](SnapshotRequest::at_least), but it has two costs:
 //!
 //! - A view can be newer than its revision says: the read may contain a commit whose publish is still to come. A state
 //!   watcher then gets that change twice, first in the state and then as an event. A view is also newer than its revision

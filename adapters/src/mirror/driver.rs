@@ -33,9 +33,9 @@ const STORE_BEHIND: Backoff = Backoff::new(Duration::from_millis(10), Duration::
 ///
 /// - **Lagging:** a slow driver delays neither the publisher nor other watchers. It catches up like a
 ///   [`Watcher`](crate::Watcher), and readers see an older state meanwhile.
-/// - **Dropping** it unregisters its watcher. Readers keep the last state, and every wait returns
-///   [`MirrorEnd::Dropped`](super::MirrorEnd::Dropped). If the driver's last read has failed, that state lacks
-///   events, so the mirror *withdraws* it: [`Mirror::view`] returns `None`.
+/// - **Dropping** it unregisters its watcher. Readers keep the last state, and a wait for a later state fails with
+///   [`MirrorEnd::Dropped`](super::MirrorEnd::Dropped). If the driver's last read has failed, that state lacks events,
+///   so the mirror *withdraws* it: [`Mirror::view`] returns `None`, and every wait fails.
 /// - **Closing:** after the publisher is dropped, the driver applies everything published, and then the
 ///   mirror ends.
 /// - **Resets:** after [`Publisher::reset`](crate::Publisher::reset), the driver applies everything published, and
@@ -50,9 +50,11 @@ const STORE_BEHIND: Backoff = Backoff::new(Duration::from_millis(10), Duration::
 /// how often, or leave that to [`run_retrying`](Self::run_retrying). The same applies to a read that is
 /// too old, or older than the current view: see [`MirrorError`].
 ///
-/// After a lag, a read must contain the missed revisions. If the store does not have them yet, as with a slow replica,
-/// [`run`](Self::run) does not return. It reads again after pauses of up to 2 s, and [`Mirror::health`] reports the
-/// error meanwhile. In [`run_async`](Self::run_async), a short-lived thread times each pause.
+/// After a lag, a read must contain the missed revisions. Suppose that revisions 5 to 7 were reported as lost, and a
+/// slow replica is still at 4. [`run`](Self::run) then does not return. It reads again after pauses of up to 2 s, and
+/// [`Mirror::health`] reports the error meanwhile. In [`run_async`](Self::run_async), a short-lived thread times each
+/// pause. However, if the hub refuses a watch right after the read's revision as compacted, `run` returns
+/// [`MirrorError::Stale`].
 ///
 /// ```
 /// use kvwatch::mirror::{Mirror, Snapshot, SnapshotRequest};

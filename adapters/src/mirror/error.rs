@@ -40,8 +40,11 @@ pub enum MirrorError<E> {
         revision: Revision,
         /// The lowest revision at which a read always succeeds.
         at_least: Revision,
-        /// The oldest revision from which events are available. `None` if the engine has stopped, or if the
-        /// store counts ahead of the engine, so that the first missing event is unknown.
+        /// The oldest revision from which events are available. `None` if the engine has stopped.
+        ///
+        /// It is also `None` if the engine assigns the revisions, an earlier read had a higher number than the hub, and
+        /// this read has a lower one, as from a replica that has fallen behind. The two counters differ, so the mirror
+        /// cannot tell which events the read lacks. Retry once the replica has caught up.
         oldest: Option<Revision>,
     },
     /// The read is older than the state that readers see.

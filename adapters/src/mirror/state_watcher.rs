@@ -53,9 +53,9 @@ pub enum StateEvent {
 /// - **Lagging:** a slow consumer delays nobody, and catches up from the history. If the history no
 ///   longer has the next event, it gets the whole state again.
 /// - **Dropping** it unregisters its watcher. The mirror continues.
-/// - **The mirror's driver:** changes arrive without the driver, but a whole state arrives only while the driver
-///   runs. If the driver was dropped and a new state is needed, the watcher ends with [`EndReason::Closed`]. If the
-///   driver was dropped after a failed read of the store, the watcher ends with [`EndReason::Failed`] instead.
+/// - **The mirror's driver:** changes arrive without the driver, but a whole state must wait until the driver has
+///   reached it. If the driver was dropped before that, the watcher ends with [`EndReason::Closed`]. If the driver was
+///   dropped after a failed read of the store, the watcher ends with [`EndReason::Failed`] instead.
 /// - **Closing:** after the publisher is dropped, everything published is delivered, and then the end.
 ///
 /// ```
