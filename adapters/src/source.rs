@@ -5,10 +5,11 @@
 //! source continues with a new hub. This module needs no runtime.
 //!
 //! The follower regularly [proves](Sink::fresh) that it has caught up with the store. The last proof gives the source
-//! its *age*: at an age of 3 s, the source has every commit from more than 3 s ago. The source is *live* only while
-//! its age is within a *bound*, [`stale_after`](Freshness::stale_after). A slow or stuck follower thus makes the
-//! source *stale* without having to report anything. A timer thread watches the age, but runs only while somebody
-//! waits for the status to change.
+//! its *age*: at an age of 3 s, the source has every commit from more than 3 s ago. The source is *live* only while its
+//! age is within a *bound*, [`stale_after`](Freshness::stale_after). A slow or stuck follower thus makes the source
+//! *stale* without having to report anything. A source whose follower gives no proofs has no age, and turns stale only
+//! if that follower reports a problem. A timer thread watches the age, but runs only while somebody waits for the
+//! status to change.
 //!
 //! ```
 //! use kvwatch::source::{Sink, Status, Update};
@@ -35,6 +36,8 @@
 //! | the store no longer has changes that the follower missed | live | get a lag | reads the state, or applies the difference |
 //! | the store was restored or replaced | stale, then live | end with [`SourceReset`](crate::EndReason::SourceReset) | reads the new state |
 //! | the source is closed, or cannot continue | ended | end | keeps its state |
+//!
+//! **A mirror's state stays readable in every status.** Check the [`Status`] before you serve it.
 //!
 //! # Rules for followers
 //!

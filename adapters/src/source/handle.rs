@@ -282,7 +282,12 @@ impl Source {
         self.shared.state.set(|state| &mut state.is_closed, true);
     }
 
-    /// Like [`close`](Self::close), but the source ends with this error, so its data is no longer served.
+    /// Like [`close`](Self::close), but the source ends with this error in its [`Status`], which tells servers not to
+    /// serve its data.
+    ///
+    /// **This call hides no data.** Watchers still get what was published, and
+    /// [`SourceMirror::view`](super::SourceMirror::view) still returns the last state. Check the
+    /// [`status`](Self::status) before you serve either. It shows the error once the follower has stopped.
     ///
     /// ```
     /// # use kvwatch::source::{Freshness, Sink, Update};

@@ -25,9 +25,9 @@ const LONGEST_REST: Duration = Duration::from_secs(10);
 
 /// The current state of some keys of a [`Source`], across outages and restores: from [`Source::mirror`].
 ///
-/// After a restore, readers keep the last state until the new one is read. The new state may have a lower revision,
-/// so compare the epochs in [`View::bookmark`] to tell the two states apart. The handle is cheap to clone. Dropping
-/// the last clone ends the driver.
+/// After a restore, readers keep the last state until the new one is read. The new state may have a lower revision, so
+/// compare the epochs in [`View::bookmark`] to tell the two states apart. The handle is cheap to clone. The driver ends
+/// once the last clone and the last [state watcher](Self::watch_state) are dropped.
 ///
 /// ```
 /// use kvwatch::source::Source;
@@ -143,7 +143,8 @@ impl SourceMirror {
         &self.0.0
     }
 
-    /// The current state, or `None` until the first one is read.
+    /// The current state, or `None` until the first one is read. It also returns the last state of a source that is
+    /// stale, refused or ended, so check the [`status`](Self::status) before you serve it.
     #[must_use]
     pub fn view(&self) -> Option<View> {
         self.mirror()?.view()
@@ -151,9 +152,9 @@ impl SourceMirror {
 
     /// The status of the mirrored data.
     ///
-    /// This is the source's status, with two exceptions. It is stale while the state is being read or cannot be read,
-    /// and while the mirror's own [age](Self::freshness) exceeds `stale_after`. It is ended once the driver is
-    /// dropped.
+    /// This is the source's status, with two exceptions. The mirror of a live source is stale while the state is being
+    /// read or cannot be read, and while the mirror's own [age](Self::freshness) exceeds `stale_after`. Once the driver
+    /// is dropped, the mirror of a running source is ended without an error, even if the store refuses that source.
     ///
     /// ```
     /// # use kvwatch::mirror::{Snapshot, SnapshotRequest};
@@ -316,7 +317,8 @@ pub struct SourceMirrorDriver {
 }
 
 impl SourceMirrorDriver {
-    /// Blocks until the source has ended, or the last [`SourceMirror`] is dropped. Failed reads are retried.
+    /// Blocks until the source has ended, or the last [`SourceMirror`] and its last state watcher are dropped. Failed
+    /// reads are retried.
     ///
     /// ```
     /// # use kvwatch::mirror::{Snapshot, SnapshotRequest};

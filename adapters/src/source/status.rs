@@ -111,7 +111,7 @@ impl fmt::Display for Status {
 }
 
 /// The reason for which a source is stale although nothing has failed: its [age](super::Source::freshness) exceeds
-/// `stale_after`.
+/// `stale_after`, or its follower has [reported](super::Sink::behind) that it is late.
 ///
 /// The usual cause is heavy load. Do not react by ending streams or reading the state again, because that adds to the
 /// load.
