@@ -64,11 +64,11 @@ use task::Task;
 ///
 /// The task knows the store only by its revision, so it can miss two kinds of trouble:
 ///
-/// - **A failover.** Suppose that the engine is at revision 10, and the new primary has only 8. If other writers
-///   commit 9 and 10 before the task's next read, the task does not notice the loss. To prevent that, let a new store
-///   begin at revision 1, and let `read_revision` return 0 once the store's timeline or term has changed. The task
-///   then finds the store behind, and resets the engine. [The guide](crate::guide::writers#in-async-code) has an
-///   example.
+/// - **A failover.** Suppose that the engine is at revision 10, and the new primary has only 8. If other writers commit
+///   9 and 10 before the task's next read, the task does not notice the loss. To prevent that, let a new store begin at
+///   revision 1, so that 0 is always behind, and let `read_revision` return 0 once the store's timeline or term has
+///   changed. The task then finds the store behind, and resets the engine.
+///   [The guide](crate::guide::writers#in-async-code) has an example.
 /// - **A late commit in a store with sparse revisions.** A commit that has failed or timed out may still take effect.
 ///   The task normally notices that because the next commit skips a revision, but with sparse revisions a skip is
 ///   normal. Such a store must ensure that the commit cannot take effect after the next `read_revision`, or watchers

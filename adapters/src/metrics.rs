@@ -25,7 +25,7 @@
 //! | `kvwatch_watchers_behind` | watchers that are catching up from the history, or have a lag in their queue |
 //! | `kvwatch_lag_revisions` | how far the slowest watcher is behind the publisher |
 //! | `kvwatch_history_events`, `kvwatch_history_bytes` | the size of the history |
-//! | `kvwatch_history_oldest_revision` | the oldest revision in the history |
+//! | `kvwatch_history_oldest_revision` | the oldest revision from which a watch can start without a replay source |
 //! | `kvwatch_ingress_messages` | publish calls that wait in the *ingress*, which is the publisher's queue |
 //! | `kvwatch_ingress_capacity` | the maximum number of publish calls in that queue |
 //!

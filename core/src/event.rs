@@ -23,10 +23,10 @@ use crate::log::segment::Run;
 /// An event is a 16-byte handle, and cloning it increments one reference count. It shares an allocation with up to
 /// 255 neighbouring events, or with a whole larger transaction, and keeps that allocation alive.
 ///
-/// A watcher that matches at most an eighth of an allocation, by events and by bytes, shares it only if it is small:
-/// at most 16 KiB or a third of the watcher's [byte capacity](crate::WatchOptions::capacity_bytes), whichever is
-/// larger. Otherwise that watcher gets a copy of its events. If a watcher matches more than an eighth, its events can
-/// keep the whole allocation alive, whatever its size.
+/// A watcher that matches at most an eighth of an allocation, by events and by bytes, shares it only if it is small: at
+/// most 16 KiB or a third of the watcher's [byte capacity](crate::WatchOptions::capacity_bytes), whichever is larger.
+/// Otherwise that watcher gets a copy of its events, unless they alone exceed its byte capacity. If a watcher matches
+/// more than an eighth, its events can keep the whole allocation alive, whatever its size.
 ///
 /// For long-term storage, keep [`key_bytes`](Self::key_bytes) and [`value_bytes`](Self::value_bytes),
 /// or [`to_change`](Self::to_change), and drop the event.
@@ -195,8 +195,8 @@ impl Event {
         self.as_ref().key()
     }
 
-    /// Returns the key as an owned value that keeps nothing else alive. Keys of up to 512 bytes are
-    /// copied, and longer ones are reference-counted.
+    /// Returns the key as an owned value that keeps no other event alive. Keys of up to 512 bytes are copied. A longer
+    /// key shares the buffer that the store has published, and keeps that whole buffer in memory.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -228,8 +228,9 @@ impl Event {
         self.as_ref().value()
     }
 
-    /// Returns the new value as an owned value that keeps nothing else alive, or `None` for a delete.
-    /// Values of up to 512 bytes are copied, and longer ones are reference-counted.
+    /// Returns the new value as an owned value that keeps no other event alive, or `None` for a delete. Values of up to
+    /// 512 bytes are copied. A longer value shares the buffer that the store has published, and keeps that whole buffer
+    /// in memory.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -269,7 +270,7 @@ impl Event {
         self.as_ref().prev_value_bytes()
     }
 
-    /// Returns the change as an owned value that keeps nothing else alive.
+    /// Returns the change as an owned value that keeps no other event alive: see [`Event::value_bytes`].
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -360,7 +361,7 @@ impl<'a> EventRef<'a> {
         }
     }
 
-    /// Returns the change as an owned value that keeps nothing else alive.
+    /// Returns the change as an owned value that keeps no other event alive: see [`Event::value_bytes`].
     #[must_use]
     pub fn to_change(&self) -> Change {
         Change {

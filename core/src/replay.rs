@@ -15,8 +15,8 @@ use crate::selector::Selector;
 /// Write a transaction to the log before you publish it.
 ///
 /// A watcher reads the log in *steps*: each step is one call of [`read`](Self::read), with limits on its size. The
-/// receiving thread or task makes the call without holding a lock, so a slow source delays no live watcher. Watchers
-/// that replay at the same time share their reads.
+/// receiving thread or task makes the call without holding a lock, so a slow source delays no watcher that has caught
+/// up. Watchers that replay at the same time share their reads.
 ///
 /// ```
 /// # use kvwatch_core as kvwatch;

@@ -33,8 +33,8 @@ pub struct Stats {
     /// Events queued for watchers since the start, counted once per watcher. Events that a watcher
     /// reads from the history are not counted.
     pub queued_events: u64,
-    /// How often a watcher fell behind since the start, because its queue had no capacity for further events or a
-    /// lag.
+    /// How often a watcher fell behind since the start, because its queue was too full to take further events, or the
+    /// report of a lag.
     pub fell_behind: u64,
     /// How often a watcher caught up with live events since the start.
     pub caught_up: u64,
