@@ -31,6 +31,12 @@ class RenamedTest(SlotTest):
         self.execute(WRITE)
         self.assertEqual(self.rows(COLUMNS, "--columns=old=secret"), [("old/1", {"id": 1, "secret": "hidden"})])
 
+    def test_backlog_uses_each_tables_own_list(self):
+        self.install()
+        self.execute(f"UPDATE events SET body = body; {RENAME}; {CREATE}")
+        self.install(status=1)
+        self.assertEqual(self.rows("--columns=events=body,secret", "--columns=old=body"), [("events/1", {"id": 1, "body": "ada"})])
+
     def test_backlog_hides_a_dropped_tables_columns(self):
         self.install()
         self.execute(f"{RENAME}; {CREATE}; {WRITE}; DROP TABLE old")

@@ -210,10 +210,10 @@ impl Rights {
         })
     }
 
+    /// A table's own list comes first. Its waiting changes may have a name that another chosen table has today.
     fn chosen(&self, oid: u32, name: &Name) -> Option<&ChosenTable> {
-        self.chosen
-            .iter()
-            .find(|chosen| chosen.oids.contains(&oid) || chosen.name == *name)
+        let own = self.chosen.iter().find(|chosen| chosen.oids.contains(&oid));
+        own.or_else(|| self.chosen.iter().find(|chosen| chosen.name == *name))
     }
 }
 
