@@ -409,11 +409,16 @@ class UpkeepTest(SlotTest):
         self.assertEqual(summary(self.drain()), ["put parts/1"])
         tail = self.tail(self.url, "--slot=mail")
         self.execute("CREATE TABLE heir() INHERITS(events)")
-        remedy = tail.says("heir inherits from events.*`(ALTER .*)`")[1]
+        remedy = tail.says("heir inherits from events.*`(ALTER .*?)`")[1]
         self.assertEqual(tail.wait(), 1)
         self.kvwatch("status", self.url, "--slot=mail", status=1)
         self.execute(f"INSERT INTO events VALUES(2); {remedy}")
         self.assertEqual(summary(self.drain()), ["put events/2"])
+
+    def test_slot_with_a_state_advises_no_heir(self):
+        self.order_load("events")
+        self.execute("CREATE TABLE heir(PRIMARY KEY(id)) INHERITS(events)")
+        self.assertEqual(re.findall("`(.*?)`", self.refusal()), ["ALTER TABLE public.heir NO INHERIT events"])
 
     def test_an_installed_heir_is_delivered(self):
         self.install()

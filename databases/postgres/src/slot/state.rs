@@ -145,6 +145,35 @@ impl Member {
             table: self.table.clone(),
         }
     }
+
+    /// Fails if queries of this table show rows whose changes the slot lacks.
+    fn require_streamed(&self, slot: &SlotName, order: Order) -> Result<(), Error> {
+        if let Some(partition) = &self.unfit_partition {
+            return Err(missed(
+                slot,
+                format!(
+                    "partition {partition} is unlogged, or has a replica identity of its own. Run `ALTER TABLE {partition} SET LOGGED, \
+                     REPLICA IDENTITY DEFAULT`"
+                ),
+            ));
+        }
+        let Some(heir) = &self.heir else {
+            return Ok(());
+        };
+        let parent = self.name();
+        let mut reason = format!(
+            "table {heir} inherits from {parent}, and the slot lacks its changes. Run `ALTER TABLE {heir} NO INHERIT {parent}`, or use \
+             partitions instead"
+        );
+        // With a state, that would be a dead end: `install` refuses each later load of a parent with heirs.
+        if order == Order::Never {
+            let table = for_shell(&Name::parse(heir, PUBLIC).map_err(|_| Error::malformed())?);
+            reason = format!(
+                "{reason}. To get its later changes, run `kvwatch install URL --slot {slot} --table {table}`"
+            );
+        }
+        Err(missed(slot, reason))
+    }
 }
 
 impl Publication {
@@ -440,31 +469,8 @@ impl State {
                 format!("{gap}. Run {install} to continue with the changes that the slot has"),
             ));
         }
-        if let Some(partition) = publication
-            .members
-            .iter()
-            .find_map(|member| member.unfit_partition.as_ref())
-        {
-            return Err(missed(
-                name,
-                format!(
-                    "partition {partition} is unlogged, or has a replica identity of its own. Run `ALTER TABLE {partition} SET LOGGED, \
-                 REPLICA IDENTITY DEFAULT`"
-                ),
-            ));
-        }
         for member in &publication.members {
-            if let Some(heir) = &member.heir {
-                let parent = member.name();
-                let table = for_shell(&Name::parse(heir, PUBLIC).map_err(|_| Error::malformed())?);
-                return Err(missed(
-                    name,
-                    format!(
-                        "table {heir} inherits from {parent}, and the slot lacks its changes. Run `kvwatch install URL --slot {name} \
-                         --table {table}` to get its later changes, run `ALTER TABLE {heir} NO INHERIT {parent}`, or use partitions instead"
-                    ),
-                ));
-            }
+            member.require_streamed(name, publication.order())?;
         }
         if publication.order() == Order::Owed {
             return Err(Error::NoSlot(Obstacle::new(
