@@ -58,11 +58,11 @@ class SlotTest(CommandTest):
     def record(self) -> Any:
         return json.loads(self.execute("SELECT obj_description(oid, 'pg_publication') FROM pg_publication"))
 
-    def drain(self, *flags: str, url: str | None = None) -> list[dict[str, Any]]:
+    def drain(self, *flags: str, url: str | None = None, status: int = 0) -> list[dict[str, Any]]:
         """Consumes the backlog, and returns its lines."""
         line = [KVWATCH, "tail", url or self.url, "--slot=mail", "--once", *flags]
         done = subprocess.run(line, capture_output=True, text=True, timeout=LIMIT, check=False)
-        self.assertEqual(done.returncode, 0, done.stderr)
+        self.assertEqual(done.returncode, status, done.stderr)
         self.messages = done.stderr
         return [json.loads(line) for line in done.stdout.splitlines()[1:]]
 

@@ -27,9 +27,9 @@ class LoadTest(SlotTest):
         eventually(lambda: not run.lines.empty())
         return run
 
-    def finish(self, run):
+    def finish(self, run, status=0):
         (self.directory / "go").touch()
-        self.assertEqual(run.wait(), 0, run.messages)
+        self.assertEqual(run.wait(), status, run.messages)
         return summary(map(json.loads, run.lines.queue))
 
     def until_ready(self, process):
@@ -203,7 +203,7 @@ class DangerTest(LoadTest):
         self.order_load("events")
         run = self.hold_first_page()
         self.execute("ALTER TABLE events DROP CONSTRAINT events_pkey, ALTER body TYPE integer USING -id, ADD PRIMARY KEY(body)")
-        self.assertEqual(self.finish(run)[4:-1], [f"state events/{key}" for key in range(-10, 0)])
+        self.assertEqual(self.finish(run, status=1)[4:-1], [f"state events/{key}" for key in range(-10, 0)])
         run.says("another name or key")
 
     def test_only_a_wrong_copy_is_loaded_again(self):
@@ -213,7 +213,7 @@ class DangerTest(LoadTest):
         self.assertNotIn("reset", self.install())
         self.execute("ALTER TABLE events RENAME TO mails")
         self.kvwatch("remove", self.url, "--slot=mail", "--table=notes")
-        self.drain()
+        self.drain(status=1)
         self.assertIn("another name or key", self.messages)
         self.assertIn("a reset and all rows", self.install("mails"))
         self.assertEqual((len(self.drain()), self.messages), (len(LOAD), ""))
@@ -242,7 +242,7 @@ class DangerTest(LoadTest):
             migration.execute("LOCK events NOWAIT; ALTER TABLE events ADD rewritten float DEFAULT random()")
             (self.directory / "go").touch()
             run.says("another session has locked")
-        self.assertEqual(self.finish(run), LOAD)
+        self.assertEqual(self.finish(run, status=1), LOAD)
 
     def test_table_without_a_key_is_refused(self):
         self.execute("CREATE TABLE log(text text); ALTER TABLE log REPLICA IDENTITY FULL")

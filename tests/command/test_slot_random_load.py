@@ -17,7 +17,7 @@ import time
 
 import psycopg
 from manual.pages import example
-from processes import eventually
+from processes import KVWATCH, eventually
 from slots import LARGE, SlotTest
 
 HISTORIES = int(os.environ.get("HISTORIES", "3"))
@@ -108,7 +108,10 @@ class History:
         self.test.execute(f"ALTER TABLE {table} {change}")
         self.write()
         self.emptied.add(table)
-        for advice in re.findall("`kvwatch (.*)`", self.test.kvwatch("status", self.test.url, "--slot=mail")):
+        # A new column of an empty table needs no load.
+        status = self.test.start(KVWATCH, "status", self.test.url, "--slot=mail")
+        status.wait()
+        for advice in re.findall("`kvwatch (.*)`", "".join(status.messages)):
             self.test.kvwatch(*shlex.split(advice.replace("URL", self.test.url)))
 
     def is_loading(self):

@@ -23,8 +23,8 @@ class ReloadTest(LoadTest):
         self.execute("CREATE TABLE notes(id integer PRIMARY KEY); INSERT INTO notes VALUES(1), (2)")
         self.order_load("events")
 
-    def probe(self):
-        return self.kvwatch("status", self.url, "--slot=mail")
+    def probe(self, status=0, url=None):
+        return self.kvwatch("status", url or self.url, "--slot=mail", status=status)
 
 
 class OrderTest(ReloadTest):
@@ -101,7 +101,7 @@ class OrderTest(ReloadTest):
         self.execute("ALTER TABLE events RENAME TO mails")
         self.assertRegex(self.load("mails", status=1), "renamed table.*--state")
         self.load("notes")
-        self.assertRegex(self.probe(), "table mails .* --state`")
+        self.assertRegex(self.probe(status=1), "table mails .* --state`")
         self.execute("DROP TABLE notes")
         self.assertRegex(self.load("mails", status=1), "notes was dropped.*--state")
         self.kvwatch("remove", self.url, "--slot=mail")
@@ -121,26 +121,26 @@ class DifferenceTest(ReloadTest):
 
     def test_each_migration_names_its_reload(self):
         run = self.consume("cat")
-        changes = ["ADD m integer DEFAULT 1", "ALTER n TYPE text", "RENAME n TO o", "DROP m", "DETACH PARTITION p0"]
+        changes = ["ALTER n TYPE text", "RENAME n TO o", "DROP name", "DETACH PARTITION p0"]
         migrations = [*(f'ALTER TABLE "It\'s" {change}' for change in changes), "DROP TABLE p1", "ALTER TYPE mood RENAME VALUE 'ok' TO 'fine'"]
         for count, migration in enumerate(migrations, 1):
             self.execute(migration)
             self.assertNotIn("reset", self.install())
-            [advice] = re.findall("differs from its load.*`kvwatch (.*)`", self.probe())
+            [advice] = re.findall("differs from its load.*`kvwatch (.*)`", self.probe(status=1))
             eventually(lambda count=count, advice=advice: "".join(run.messages).count(advice) == count)
             self.kvwatch(*shlex.split(advice.replace("URL", self.url)))
             self.assertEqual(summary(json.loads(run.line()) for _ in range(2)), ["truncate It's", "ready"])
             self.assertNotIn("differs", self.probe())
 
     def test_another_tables_load_hides_no_difference(self):
-        self.execute("ALTER TABLE events ADD later text")
+        self.execute("ALTER TABLE events ADD later text DEFAULT 'x'")
         self.load("notes")
         self.kvwatch("remove", self.url, "--slot=mail", "--table=notes")
-        self.assertIn("--load public.events", self.probe())
+        self.assertIn("--load public.events", self.probe(status=1))
 
     def test_probe_warns_only_of_its_own_slot(self):
         self.kvwatch("install", self.url, "--slot=other", "--table=notes", "--state")
-        self.execute("ALTER TABLE notes ADD later text")
+        self.execute("ALTER TABLE notes ADD later text DEFAULT 'x'")
         self.assertNotIn("differs", self.probe())
         self.assertIn("--slot other --load public.notes", self.kvwatch("status", self.url))
 
@@ -152,7 +152,25 @@ class DifferenceTest(ReloadTest):
         self.execute("""CLUSTER events USING events_pkey; REINDEX TABLE events; CREATE INDEX ON events(body); GRANT SELECT(id) ON events TO public;
             ALTER TABLE "It's" ALTER name TYPE varchar(9), ALTER n SET DEFAULT 1, ALTER n SET NOT NULL; ALTER TYPE mood ADD VALUE 'new';
             CREATE TABLE rest PARTITION OF "It's" DEFAULT""")
+        self.probe()
         self.assertEqual((self.drain(), self.messages), ([], ""))
+
+    def test_empty_column_hides_no_other_difference(self):
+        self.execute("""ALTER TABLE "It's" ADD later text; DROP TABLE p1""")
+        self.assertIn("a partition that is gone", self.probe(status=1))
+
+    def test_default_in_a_partition_needs_a_load(self):
+        self.execute("""INSERT INTO "It's" VALUES(1)""")
+        for nth, default in enumerate(["1", "random()"]):
+            self.execute(f"""ALTER TABLE "It's" ADD c{nth} float DEFAULT {default}""")
+            self.assertIn(f'column "c{nth}"', self.probe(status=1))
+            self.load('"It\'s"')
+
+    def test_hidden_enum_needs_no_load(self):
+        self.drain("--columns=\"It's\"=n")
+        for migration in ["ALTER TYPE mood RENAME VALUE 'ok' TO 'fine'", """ALTER TABLE "It's" DROP moods"""]:
+            self.execute(migration)
+            self.probe()
 
     def test_earlier_record_is_silent(self):
         record = json.dumps({name: value for name, value in self.record().items() if name != "structures"})

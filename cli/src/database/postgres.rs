@@ -1,6 +1,6 @@
 //! The tables of a PostgreSQL database, and its errors in the terms of this command.
 
-use kvwatch_postgres::{Error as PostgresError, Watched};
+use kvwatch_postgres::{Consumer, Error as PostgresError, Watched};
 
 use crate::args::FROM_VARIABLE;
 use crate::error::Error;
@@ -58,6 +58,15 @@ pub(crate) fn sql_name(in_keys: &str) -> String {
         [table] => format!("public.{table}"),
         parts => parts.join("."),
     }
+}
+
+/// Fails if a migration may have made the consumer's copy wrong. `--once` checks this after it has confirmed all changes.
+pub(crate) fn require_loaded(consumer: &Consumer) -> Result<(), Error> {
+    let loads = consumer.monitor().needed_loads();
+    if loads.is_empty() {
+        return Ok(());
+    }
+    Err(loads.join(". Also, ").into())
 }
 
 /// No error is final: a table or a right may be missing during a restore or a migration.

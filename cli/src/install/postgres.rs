@@ -84,7 +84,7 @@ pub(super) fn status(connection: &str, tables: &[String]) -> Result<(), Error> {
     describe_slots(connection, "")
 }
 
-/// Fails unless the slot has every change, and can be consumed.
+/// Fails unless the slot has every change, can be consumed, and needs no load.
 pub(super) fn probe(connection: &str, name: &str) -> Result<(), Error> {
     let mut slots = choose(connection, &[])?
         .slots()
@@ -97,9 +97,17 @@ pub(super) fn probe(connection: &str, name: &str) -> Result<(), Error> {
     let printed = print(&summarize(&slot));
     say_warnings(&slot);
     // A role for monitoring need not be one that may consume.
-    slot.error
-        .filter(|error| !error.is_refusal())
-        .map_or(printed, |error| Err(explain(error)))
+    if let Some(error) = slot.error.filter(|error| !error.is_refusal()) {
+        return Err(explain(error));
+    }
+    if slot.needs_load {
+        return Err(format!(
+            "slot {} needs a load: run the commands above. If its consumer does not own the publication, `status` does not know \
+             its --columns, and knows its column grants only when run as the same role",
+            slot.name
+        ).into());
+    }
+    printed
 }
 
 fn say_warnings(slot: &SlotReport) {

@@ -20,6 +20,7 @@ use super::schedule::Schedule;
 use super::spool::{MEMORY_BYTES, Spool};
 use super::work::{Feed, Portion, Rest, Work, WorkError};
 use crate::args::Run;
+use crate::database::postgres::require_loaded;
 use crate::error::Error;
 use crate::follow::{Lines, LoadReporter, SlotSource};
 use crate::terminal::{Escaped, notify, say};
@@ -184,6 +185,7 @@ impl<'a> Collector<'a> {
         }
         while self.batch.rest.is_empty() {
             if self.has_caught_up {
+                require_loaded(&self.consumer).map_err(Break::Failed)?;
                 return Ok(false);
             }
             self.batch = Batch::up_to(self.collect().await?);

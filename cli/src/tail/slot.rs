@@ -7,6 +7,7 @@ use kvwatch_postgres::{Consumer, Error as PostgresError, SlotEvent};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::stdout;
+use crate::database::postgres::require_loaded;
 use crate::error::Error;
 use crate::follow::{Lines, LoadReporter, SlotSource};
 use crate::os::stop::Stop;
@@ -60,6 +61,9 @@ pub(super) async fn print(
         // After a signal, the time limit of `stop` ends a wait for the reader.
         unconfirmed.confirm(&mut consumer, &mut lines).await?;
         let Some(failure) = failure else {
+            if is_once {
+                require_loaded(&consumer)?;
+            }
             break;
         };
         source.note_end(failure)?;

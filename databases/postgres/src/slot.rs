@@ -23,11 +23,14 @@
 //!   retention  the log that the server keeps
 //!   record     the publication's comment
 //!   loaded     the tables as they were at their loads
+//!   copied     the columns of a copy, and which of them are wrong
+//!   outdated   the tables that need a load since a migration
 //! ```
 
 mod access;
 mod chosen;
 mod consumer;
+mod copied;
 mod cursor;
 mod decoder;
 mod event;
@@ -39,6 +42,7 @@ mod load;
 mod loaded;
 mod monitor;
 mod outbox;
+mod outdated;
 mod reader;
 mod record;
 mod retention;

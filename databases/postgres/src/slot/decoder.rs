@@ -119,6 +119,12 @@ impl Decoder {
         Ok(())
     }
 
+    /// The columns that the events of a granted table have.
+    pub(super) fn shown_names(&self, oid: u32) -> Vec<String> {
+        let shape = self.tables.get(&oid).and_then(|table| table.shape.as_ref());
+        shape.map(Shape::shown_names).unwrap_or_default()
+    }
+
     pub(super) fn describe(&self, oid: u32) -> Option<Described> {
         let relation = self.tables.get(&oid)?.relation.clone();
         Some(Described {

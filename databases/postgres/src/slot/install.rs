@@ -161,7 +161,7 @@ fn is_load_due(state: &State, new_tables: &[Table]) -> bool {
     match publication.order() {
         Order::Never => false,
         Order::Owed => true,
-        Order::At(_) => has_gap || publication.needs_load() || !new_tables.is_empty(),
+        Order::At(_) => has_gap || publication.needs_whole_load() || !new_tables.is_empty(),
     }
 }
 
@@ -195,7 +195,7 @@ impl Installer {
         }
         if tables
             .iter()
-            .any(|table| publication.differences.get(table) == Some(&Difference::Name))
+            .any(|table| publication.difference(*table) == Some(Difference::Name))
         {
             return Err(whole(
                 "a copy has the rows of a renamed table under its old name",

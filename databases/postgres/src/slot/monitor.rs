@@ -15,6 +15,7 @@ pub(super) struct Metrics {
     pub(super) standby_wait: Option<Freshness>,
     pub(super) retained_bytes: u64,
     pub(super) load: Option<LoadProgress>,
+    pub(super) needed_loads: Vec<String>,
 }
 
 /// How far a load has read one table.
@@ -44,6 +45,14 @@ impl SlotMonitor {
     pub fn is_stale(&self) -> bool {
         let metrics = self.0.borrow();
         metrics.heard.is_stale() || metrics.standby_wait.is_some_and(|wait| wait.is_stale())
+    }
+
+    /// Describes each table whose rows a migration may have changed since its load, with the command that loads it again.
+    ///
+    /// A copy may be wrong until the owner orders those loads. Changes keep arriving meanwhile. This is checked each second.
+    #[must_use]
+    pub fn needed_loads(&self) -> Vec<String> {
+        self.0.borrow().needed_loads.clone()
     }
 
     /// The size of the log that the server keeps for the slot. It is read each second.

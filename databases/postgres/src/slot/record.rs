@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use postgres_protocol::escape::escape_literal;
 use serde::{Deserialize, Serialize};
 
+use super::copied::Copied;
 use super::loaded::{Current, Difference, Keys, Structures};
 use crate::catalog::PREAMBLE;
 use crate::catalog::key::{Preference, key_index};
@@ -63,7 +64,15 @@ pub(super) struct Record {
     #[serde(default, skip_serializing_if = "Keys::is_empty")]
     loaded: Keys,
     #[serde(default, skip_serializing_if = "Structures::is_empty")]
-    structures: Structures,
+    pub(super) structures: Structures,
+}
+
+/// What a consumer knows about its copy of a table.
+pub(super) struct CopyNote<'a> {
+    pub(super) table: &'a Current,
+    /// The position of the order with which that copy began.
+    pub(super) order: u64,
+    pub(super) copied: Copied,
 }
 
 impl Record {
@@ -88,18 +97,21 @@ impl Record {
         self.load.map_or(Order::Owed, Order::At)
     }
 
-    /// Returns the tables that differ from their newest loads, by their oids.
-    pub(super) async fn find_differences(
+    /// Reads the tables that loads are compared with, by their oids. A slot without a load has none.
+    pub(super) async fn read_tables(
         &self,
         db: &mut Connection,
-    ) -> Result<BTreeMap<u32, Difference>, Error> {
+    ) -> Result<BTreeMap<u32, Current>, Error> {
         if self.load.is_none() {
             return Ok(BTreeMap::new());
         }
         let tables = Current::read_all(db, self.publication).await?;
-        let compare =
-            |table: &Current| Some((table.oid, table.difference(&self.loaded, &self.structures)?));
-        Ok(tables.iter().filter_map(compare).collect())
+        Ok(tables.into_iter().map(|table| (table.oid, table)).collect())
+    }
+
+    /// Compares a table with its newest load.
+    pub(super) fn difference(&self, table: &Current) -> Option<Difference> {
+        table.difference(&self.loaded, &self.structures)
     }
 
     /// The position of the newest order that includes a table.
@@ -169,9 +181,7 @@ impl Record {
             .ok_or_else(changed)?;
         let mut members = Current::read_all(db, record.publication).await?;
         members.retain(|member| tables.contains(&member.oid));
-        let is_renamed = |member: &Current| {
-            member.difference(&record.loaded, &record.structures) == Some(Difference::Name)
-        };
+        let is_renamed = |member: &Current| record.difference(member) == Some(Difference::Name);
         if members.len() < tables.len() || members.iter().any(is_renamed) {
             return Err(changed());
         }
@@ -197,6 +207,34 @@ impl Record {
             record.store(db, publication).await?;
         }
         db.execute("COMMIT").await
+    }
+
+    /// Records a consumer's copies, except those whose tables have got a newer order. It renews nothing else, so it accepts no gap.
+    pub(super) async fn note_copies(
+        db: &mut Connection,
+        publication: &str,
+        notes: Vec<CopyNote<'_>>,
+    ) -> Result<(), Error> {
+        let write = async {
+            // The consumer must not wait for a standby.
+            db.execute(&format!(
+                "{BEGIN} {PREAMBLE} {LOCK_TIMEOUT} SET LOCAL synchronous_commit = local"
+            ))
+            .await?;
+            lock(db, publication).await?;
+            let (_, Some(mut record)) = Self::read(db, publication).await? else {
+                return Ok(());
+            };
+            for note in notes {
+                if record.ordered_at(note.table.oid) == Some(note.order) {
+                    record.structures.note_copy(note.table, note.copied);
+                }
+            }
+            record.store(db, publication).await
+        };
+        let written = write.await;
+        // This rolls a failed transaction back.
+        written.and(db.execute("COMMIT").await)
     }
 
     async fn store(&self, db: &mut Connection, publication: &str) -> Result<(), Error> {

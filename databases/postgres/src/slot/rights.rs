@@ -165,7 +165,7 @@ impl Rights {
         Subject { oid, name, chosen }
     }
 
-    fn columns(&self, oid: u32, name: &Name) -> &Columns {
+    pub(super) fn columns(&self, oid: u32, name: &Name) -> &Columns {
         if let Some(chosen) = self.chosen(oid, name) {
             return &chosen.columns;
         }

@@ -23,6 +23,7 @@ use super::event::SlotEvent;
 use super::load::{Load, Request};
 use super::monitor::{Metrics, SlotMonitor};
 use super::outbox::{Batch, Outbox};
+use super::outdated::Outdated;
 use super::reader::Reader;
 use super::record::Order;
 use super::retention::{after_freeing, free_log, warn_near_limit};
@@ -76,6 +77,7 @@ pub(super) struct Session {
     has_state: bool,
     load: Load,
     reader: Reader,
+    outdated: Outdated,
     page_rows: usize,
     metrics: watch::Sender<Metrics>,
     stopped_at: Arc<Mutex<Option<Described>>>,
@@ -106,7 +108,6 @@ impl Session {
         let state = after_freeing(&mut db, &name).await?;
         let (slot, publication) = state.require_complete(&name)?;
         warn_near_limit(&state, &name);
-        state.warn_of_differences(&name);
         state.require_permission()?;
         if let Some(process) = slot.process {
             return Err(in_use(&name, process));
@@ -127,7 +128,7 @@ impl Session {
         let (stream, process, state) = start(&plan, &mut db, &name, has_state).await?;
         let position = state.require_complete(&name)?.0.confirmed;
         let heard = Freshness::now().with_stale_after(plan.stale_after);
-        Ok(Self {
+        let mut session = Self {
             db,
             stream,
             name,
@@ -142,12 +143,14 @@ impl Session {
             has_state,
             load: Load::new(position),
             reader: Reader::default(),
+            outdated: Outdated::default(),
             page_rows: options.page_rows,
             metrics: watch::Sender::new(Metrics {
                 retained_bytes: slot.retained_bytes,
                 load: None,
                 heard,
                 standby_wait: None,
+                needed_loads: Vec::new(),
             }),
             stopped_at: options.stopped_at,
             request: None,
@@ -158,7 +161,9 @@ impl Session {
             confirmed,
             reported: position,
             present: Some(number(&present)?),
-        })
+        };
+        session.check_loads().await?;
+        Ok(session)
     }
 
     pub(super) fn monitor(&self) -> SlotMonitor {
@@ -235,7 +240,6 @@ impl Session {
         let state = State::read(&mut self.db, &self.name).await?;
         let (slot, publication) = state.require_complete(&self.name)?;
         warn_near_limit(&state, &self.name);
-        state.warn_of_differences(&self.name);
         require_same_kind(&state, self.has_state)?;
         state.require_permission()?;
         if slot.process != Some(self.process) {
@@ -249,7 +253,7 @@ impl Session {
         self.rights.expire(publication);
         self.state = state;
         self.is_state_current = true;
-        Ok(())
+        self.check_loads().await
     }
 
     async fn check(&mut self) -> Result<(), Error> {
@@ -339,10 +343,10 @@ impl Session {
                         *self.stopped_at.lock() = self.decoder.describe(oid);
                         return Ok(Some(error));
                     }
+                    self.outdated.note_delivery(&self.decoder, oid);
                 }
-                let incomplete = self
-                    .decoder
-                    .change(change, |event| self.outbox.push(event, size))?;
+                let push = |event| self.outbox.push(event, size);
+                let incomplete = self.decoder.change(change, push)?;
                 if let Some(key) = incomplete.filter(|_| self.has_state) {
                     self.outbox
                         .push_gap(oid, self.decoder.transaction.commit, key);
@@ -373,6 +377,10 @@ impl Session {
     }
 
     async fn end_transaction(&mut self, end: u64) -> Result<(), Error> {
+        // Only the stream shows a column that came and went, so the record must have it before this commit is confirmed.
+        if self.outdated.has_deliveries() {
+            self.read_state().await?;
+        }
         let ends_page = self.request.is_some();
         if let Some(request) = self.request.take() {
             self.push_page(request, end).await?;

@@ -290,6 +290,10 @@ impl Shape {
         self.kinds.len()
     }
 
+    pub(super) fn shown_names(&self) -> Vec<String> {
+        self.shown.iter().map(|shown| shown.name.clone()).collect()
+    }
+
     pub(super) fn shows(&self, position: usize) -> bool {
         self.shown.iter().any(|shown| shown.position == position)
     }

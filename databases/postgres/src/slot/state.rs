@@ -9,7 +9,7 @@ use std::fmt;
 use postgres_protocol::escape::escape_literal;
 use serde::Deserialize;
 
-use super::loaded::{Difference, for_shell};
+use super::loaded::{Current, Difference, for_shell};
 use super::record::{Order, Record};
 use crate::catalog::name::{Name, PUBLIC};
 use crate::catalog::obstacles::IS_SYNCHRONOUS;
@@ -17,7 +17,6 @@ use crate::catalog::rights::{MAY_LOG_IN, login_refusal};
 use crate::catalog::{PREAMBLE, PREFIX};
 use crate::connection::wire::Connection;
 use crate::error::{Error, Obstacle};
-use crate::warning::warn_once_per;
 
 /// These surround the name of a slot in that of its publication. Earlier releases drop what starts with `kvwatch_`.
 const BEFORE: &str = "slot_";
@@ -117,9 +116,9 @@ pub(super) struct Publication {
     /// The tables that have the recorded name of a member, and are none themselves.
     #[serde(skip)]
     usurpers: Vec<Name>,
-    /// The tables that differ from their loads, by their oids.
+    /// The structure of each member, by its oid. It is read only if the slot has a load.
     #[serde(skip)]
-    pub(super) differences: BTreeMap<u32, Difference>,
+    pub(super) tables: BTreeMap<u32, Current>,
     #[serde(skip)]
     record: Option<Record>,
 }
@@ -193,10 +192,18 @@ impl Publication {
     }
 
     /// Whether a table was added, was renamed or has got another key since its load was ordered.
-    pub(super) fn needs_load(&self) -> bool {
-        self.differences
-            .values()
-            .any(|difference| matches!(difference, Difference::Name | Difference::Key))
+    pub(super) fn needs_whole_load(&self) -> bool {
+        self.tables.keys().any(|oid| {
+            matches!(
+                self.difference(*oid),
+                Some(Difference::Name | Difference::Key)
+            )
+        })
+    }
+
+    /// Compares a member with its newest load.
+    pub(super) fn difference(&self, oid: u32) -> Option<Difference> {
+        self.record()?.difference(self.tables.get(&oid)?)
     }
 
     /// Whether its slot was ever complete.
@@ -323,7 +330,7 @@ impl State {
             publication.record = record.filter(|record| record.publication == publication.oid);
             publication.usurpers = publication.find_usurpers(db).await?;
             if let Some(record) = publication.record() {
-                publication.differences = record.find_differences(db).await?;
+                publication.tables = record.read_tables(db).await?;
             }
         }
         Ok(state)
@@ -425,25 +432,6 @@ impl State {
             "a load keeps its place in messages, which the role may not write",
             format!("run `{grant}`"),
         )))
-    }
-
-    /// Returns a warning for each table that differs from its load, with the position of that load's order.
-    pub(super) fn differences(&self, name: &SlotName) -> impl Iterator<Item = (u64, String)> {
-        self.members().iter().filter_map(move |member| {
-            let publication = self.publication.as_ref()?;
-            let difference = publication.differences.get(&member.oid)?;
-            let order = publication
-                .record()
-                .and_then(|record| record.ordered_at(member.oid));
-            Some((order.unwrap_or(0), difference.advice(&member.name(), name)))
-        })
-    }
-
-    /// Warns once per table and load.
-    pub(super) fn warn_of_differences(&self, name: &SlotName) {
-        for (order, warning) in self.differences(name) {
-            warn_once_per(order, &warning);
-        }
     }
 
     /// Returns the slot and its publication if they have every change, and may be consumed.

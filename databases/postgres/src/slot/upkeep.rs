@@ -2,6 +2,7 @@
 //!
 //! A publication is older than its slot, and outlasts it. In between, it is only altered.
 
+use super::outdated::Outdated;
 use super::record::{BEGIN, Order, Record};
 use super::retention::after_freeing;
 use super::standby;
@@ -34,6 +35,8 @@ pub struct SlotReport {
     pub allowed_bytes: Option<u64>,
     /// Problems that fail no consumer, with their remedies, such as a missing standby, or a table that has changed since its load.
     pub warnings: Vec<String>,
+    /// Whether a copy may be wrong until a table is loaded again. The warnings name each such table.
+    pub needs_load: bool,
 }
 
 pub(crate) async fn list(plan: Plan) -> Result<Vec<SlotReport>, Error> {
@@ -43,7 +46,11 @@ pub(crate) async fn list(plan: Plan) -> Result<Vec<SlotReport>, Error> {
         let state = State::read(&mut db, &name).await?;
         let members = state.members().iter();
         let mut warnings = standby::warnings(&mut db, &name).await?;
-        warnings.extend(state.differences(&name).map(|(_, warning)| warning));
+        let findings = Outdated::default()
+            .check(&mut db, &state, &name, None)
+            .await?;
+        let needs_load = findings.iter().any(|finding| finding.needs_load);
+        warnings.extend(findings.into_iter().map(|finding| finding.advice));
         reports.push(SlotReport {
             name: name.to_string(),
             tables: members.map(|member| member.name().in_keys()).collect(),
@@ -51,6 +58,7 @@ pub(crate) async fn list(plan: Plan) -> Result<Vec<SlotReport>, Error> {
             is_limited: state.allowed_bytes.is_some(),
             allowed_bytes: state.allowed_bytes,
             warnings,
+            needs_load,
             is_consumed: state
                 .slot
                 .as_ref()

@@ -16,9 +16,25 @@ use crate::slot::load::Request;
 use crate::slot::monitor::LoadProgress;
 use crate::slot::reader::{Found, Job, estimate_rows};
 use crate::slot::record::Order;
-use crate::warning::warn_once;
+use crate::warning::{warn_once, warn_once_per};
 
 impl Session {
+    /// Tells the monitor which tables need a load, and warns once per table and load.
+    pub(super) async fn check_loads(&mut self) -> Result<(), Error> {
+        let mut findings = self
+            .outdated
+            .check(&mut self.db, &self.state, &self.name, Some(&self.rights))
+            .await?;
+        for finding in &findings {
+            warn_once_per(finding.order, &finding.advice);
+        }
+        findings.retain(|finding| finding.needs_load);
+        let advice = findings.into_iter().map(|finding| finding.advice).collect();
+        self.metrics
+            .send_modify(|metrics| metrics.needed_loads = advice);
+        Ok(())
+    }
+
     /// Keeps a request for the end of its transaction, unless it is left over or forged.
     pub(super) async fn note_request(
         &mut self,
@@ -73,7 +89,7 @@ impl Session {
         let next = cursor.clone().advance(&self.tables()).map(|_| cursor);
         if next.is_none() {
             self.metrics.send_modify(|metrics| metrics.load = None);
-            // This warns of a migration during the load, before `--once` ends.
+            // This notices a migration during the load, before `--once` ends.
             self.read_state().await?;
             self.outbox.push(SlotEvent::Ready { commit }, 0);
         }

@@ -1,0 +1,187 @@
+"""The checks of a job after a migration: `status --slot`, `--once` and `/readyz`."""
+
+import json
+import re
+import shlex
+
+import psycopg
+from processes import eventually
+from slots import summary
+from test_probe import Probed
+from test_slot_reload import ReloadTest
+
+CHOICE = "--columns=events=body"
+
+
+class OutdatedTest(ReloadTest):
+    def setUp(self):
+        super().setUp()
+        self.execute("""CREATE ROLE reader LOGIN REPLICATION PASSWORD 'x'; CREATE ROLE monitor LOGIN PASSWORD 'x';
+            ALTER TABLE events ADD ssn text DEFAULT 'secret'; GRANT SELECT(id, body) ON events TO reader""")
+        self.reader = self.cluster.url("reader:x")
+        self.monitor = self.cluster.url("monitor:x")
+        self.reload()
+
+    def reload(self):
+        self.load("events")
+        self.drain()
+
+    def assert_passes(self, *flags):
+        """Asks `status` both before and after a consumer has seen the migration."""
+        self.probe()
+        self.probe(url=self.monitor)
+        self.drain(*flags)
+        self.assertEqual(self.messages, "")
+        self.assertNotIn("warning", self.probe(url=self.monitor))
+
+    def assert_fails(self, *flags):
+        self.probe(status=1)
+        self.probe(status=1, url=self.monitor)
+        self.drain(*flags, status=1)
+        self.assertIn("--load public.events", self.messages)
+        self.assertIn("--load public.events", self.probe(status=1))
+
+
+class WrongCopyTest(Probed, OutdatedTest):
+    def setUp(self):
+        super().setUp()
+        self.flags = [self.url, "--slot=mail"]
+
+    def test_checks_fail_until_the_load_is_ordered(self):
+        self.execute("ALTER TABLE events ADD lang text NOT NULL DEFAULT 'en'; INSERT INTO events VALUES(11)")
+        self.assertEqual(summary(self.drain(status=1)), ["put events/11"])
+        self.execute("INSERT INTO events VALUES(12)")
+        self.assertEqual(summary(self.run_once("cat", status=1)), ["put events/12"])
+        self.assertEqual(self.drain(status=1), [])
+        self.listen()
+        self.expect("503 stale", ready=0)
+        [advice] = re.findall("`kvwatch (.*)`", self.probe(status=1))
+        self.kvwatch(*shlex.split(advice.replace("URL", self.url)))
+        self.expect_idle()
+        self.probe()
+
+    def test_running_consumer_turns_stale_and_continues(self):
+        self.listen()
+        self.expect_idle()
+        self.execute("ALTER TABLE events ADD lang text DEFAULT 'en'")
+        self.expect("503 stale")
+        end = self.execute("INSERT INTO events VALUES(11) RETURNING pg_current_wal_insert_lsn()")
+        eventually(lambda: self.slot(f"confirmed_flush_lsn > '{end}'"))
+        self.assertIn("events/11", (self.directory / "log").read_text())
+
+    def test_each_way_to_fill_old_rows_fails(self):
+        self.execute("CREATE DOMAIN language AS text DEFAULT 'en'")
+        for steps in [
+            ["ALTER TABLE events ADD a text DEFAULT 'x'", "ALTER TABLE events ALTER a DROP DEFAULT", "VACUUM FULL events"],
+            ["ALTER TABLE events ADD b float DEFAULT random()", "ALTER TABLE events ALTER b DROP DEFAULT"],
+            ["ALTER TABLE events ADD c integer GENERATED ALWAYS AS IDENTITY"],
+            ["ALTER TABLE events ADD d language"],
+            ["ALTER TABLE events ADD e text", "ALTER TABLE events ALTER e TYPE integer USING id"],
+        ]:
+            with self.subTest(steps[0]):
+                for step in steps:
+                    self.execute(step)
+                self.assert_fails()
+                self.reload()
+
+    def test_formerly_generated_column_fails(self):
+        self.execute("ALTER TABLE events ADD twice integer GENERATED ALWAYS AS (2 * id) STORED")
+        self.assert_passes()
+        self.execute("ALTER TABLE events ALTER twice DROP EXPRESSION")
+        self.assert_fails()
+
+    def test_later_rename_of_a_new_column_fails(self):
+        self.execute("ALTER TABLE events ADD note text; UPDATE events SET note = 'x'")
+        self.assert_passes()
+        self.execute("ALTER TABLE events RENAME note TO remark")
+        self.assert_fails()
+
+    def test_column_that_only_the_backlog_has_fails(self):
+        for migration in ["RENAME note TO remark", "DROP note"]:
+            self.execute(f"ALTER TABLE events ADD note text; UPDATE events SET note = 'x'; ALTER TABLE events {migration}")
+            self.drain(status=1)
+            self.assert_fails()
+            self.reload()
+
+    def test_dropped_column_fails_after_leaving_the_choice(self):
+        self.drain("--columns=events=body,ssn")
+        self.execute("ALTER TABLE events DROP ssn")
+        self.assert_fails(CHOICE)
+
+    def test_hidden_default_fails_once_it_is_chosen(self):
+        self.drain(CHOICE)
+        self.execute("ALTER TABLE events ADD lang text DEFAULT 'en'")
+        self.assert_passes(CHOICE)
+        self.drain(f"{CHOICE},lang", status=1)
+        self.probe(status=1)
+
+    def test_dropped_granted_column_fails(self):
+        self.execute("ALTER TABLE events DROP body")
+        self.drain(url=self.reader, status=1)
+        self.probe(url=self.reader, status=1)
+
+
+class CorrectCopyTest(OutdatedTest):
+    def test_first_value_of_a_nullable_column_passes(self):
+        self.execute("ALTER TABLE events ADD note text")
+        self.assert_passes()
+        self.execute("UPDATE events SET note = 'later' WHERE id = 1")
+        self.assert_passes()
+        self.execute("VACUUM FULL events")
+        self.assert_passes()
+
+    def test_backfill_without_a_consumer_passes(self):
+        self.execute("ALTER TABLE events ADD note text; UPDATE events SET note = 'x'; ALTER TABLE events ALTER note SET DEFAULT 'y'")
+        self.assertIn("needs no load now", self.probe())
+        self.assert_passes()
+
+    def test_column_without_a_value_passes(self):
+        self.execute("ALTER TABLE events ADD note text")
+        self.execute("VACUUM FULL events")
+        self.probe()
+        self.drain()
+        self.execute("DELETE FROM events; ALTER TABLE events ADD lang text DEFAULT 'en'")
+        self.probe()
+        self.drain()
+        self.execute("INSERT INTO events(id, note) VALUES(1, 'x')")
+        self.assert_passes()
+
+    def test_columns_outside_the_choice_pass(self):
+        self.drain(CHOICE)
+        for migration in ["ADD secret text DEFAULT 'x'", "RENAME secret TO token", "ALTER ssn TYPE varchar(9)", "DROP ssn"]:
+            self.execute(f"ALTER TABLE events {migration}")
+            self.assert_passes(CHOICE)
+
+    def test_columns_without_a_grant_pass(self):
+        for migration in ["ADD secret text DEFAULT 'x'", "DROP ssn"]:
+            self.execute(f"ALTER TABLE events {migration}")
+            self.assertEqual((self.drain(url=self.reader), self.messages), ([], ""))
+            self.probe(url=self.reader)
+
+    def test_consumer_that_cannot_record_only_warns(self):
+        self.execute("GRANT SELECT ON events TO reader; ALTER TABLE events ADD note text; UPDATE events SET note = 'x'")
+        self.drain(url=self.reader)
+        self.assertIn("can go unnoticed", self.messages)
+        self.assertIn("can go unnoticed", self.probe(url=self.monitor))
+
+    def test_refused_record_stops_no_consumer(self):
+        self.execute("""CREATE FUNCTION refuse() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN RAISE ''no comments''; END';
+            CREATE EVENT TRIGGER refuse ON ddl_command_start WHEN TAG IN ('COMMENT') EXECUTE FUNCTION refuse();
+            ALTER TABLE events ADD note text; INSERT INTO events VALUES(11)""")
+        self.assertEqual(summary(self.drain()), ["put events/11"])
+        self.assertIn("cannot record", self.messages)
+
+    def test_locked_table_fails_no_check(self):
+        self.execute("ALTER TABLE events ADD note text")
+        with psycopg.connect(self.url) as migration:
+            migration.execute("LOCK events")
+            self.probe()
+
+    def test_consumer_completes_an_earlier_record(self):
+        record = self.record()
+        for structure in record["structures"].values():
+            del structure["copied"]
+        self.execute(f"COMMENT ON PUBLICATION slot_mail_kvwatch IS $${json.dumps(record)}$$")
+        self.assert_passes()
+        self.execute("ALTER TABLE events ADD note text; UPDATE events SET note = 'x'")
+        self.assert_passes()
