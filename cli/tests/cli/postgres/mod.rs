@@ -1,6 +1,7 @@
 //! The command on PostgreSQL. The stored objects are checked as by `postgres/check_samples.py` in their archives.
 
 mod followers;
+mod slot_records;
 mod slot_states;
 mod slots;
 mod table_loads;
