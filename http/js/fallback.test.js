@@ -2,8 +2,9 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { setImmediate, setTimeout } from "node:timers/promises";
 
-import { DENIED, EMPTY, eventually, retime, tokensOf } from "./scripted.js";
+import { DENIED, EMPTY, eventually, retime, stopTimers, tokensOf } from "./scripted.js";
 import { greet, held, hello, open, put, refuse, start, state, stay, until } from "./scripted.js";
 
 /** The answers of a server that gives each token one row with its name, and refuses the token "bad". */
@@ -82,6 +83,36 @@ test("a refused retry is reported and repeated", async (t) => {
   token.mockImplementation(() => "tenant");
   await until(map, () => !map.error);
   assert.deepEqual([...map.keys()], ["a/tenant"]);
+});
+
+test("a repeated failure notifies no listener", async (t) => {
+  const { map, token } = await open(t, ...TENANTS);
+  stopTimers(t);
+  token.mockImplementation(down);
+  await map.select("a");
+  const { error } = map;
+  await map.select("a");
+  // A new error would run a listener that selects again, for ever.
+  assert.equal(map.error, error);
+});
+
+test("the error stays until the new rows arrive", async (t) => {
+  const loading = held(hello());
+  const { map, token } = await open(t, ...TENANTS.slice(0, 3), loading, ...TENANTS);
+  retime(t, (delay) => (delay === 5000 ? 0 : delay));
+  const answers = [];
+  token.mockImplementation(() => new Promise((resolve) => answers.push(resolve)));
+  await map.select("a");
+  await map.select("b");
+  answers[0]("tenant");
+  await loading.opened;
+  await setTimeout(50);
+  answers[1]("tenant");
+  await setImmediate();
+  assert.match(`${map.error}`, /is slow/);
+  token.mockImplementation(() => "tenant");
+  loading.write(state(2, put("a/tenant", "1")));
+  await until(map, () => map.has("a/tenant") && !map.error);
 });
 
 test("a visitor's select sets no error", async (t) => {

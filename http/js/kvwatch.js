@@ -1269,7 +1269,9 @@ class Fallback extends EventTarget {
    */
   begin(selects, error) {
     this.#selects = selects;
-    this.#report(error);
+    if (!this.isActive) {
+      this.#report(error);
+    }
   }
 
   /** @param {unknown} error Why a retry has failed. */
@@ -2829,7 +2831,7 @@ class Tokens {
     }
     if (this.isUntried(this.usable.token)) {
       this.#selections?.reload();
-    } else {
+    } else if (!this.#selections?.canRevert) {
       this.#selections?.fallback.noteRows(this.usable);
     }
   }

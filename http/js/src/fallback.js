@@ -21,7 +21,10 @@ export class Fallback extends EventTarget {
    */
   begin(selects, error) {
     this.#selects = selects;
-    this.#report(error);
+    // A listener may call `select` for each notification, so a further failure of `select` must not cause another.
+    if (!this.isActive) {
+      this.#report(error);
+    }
   }
 
   /** @param {unknown} error Why a retry has failed. */

@@ -302,7 +302,8 @@ export class Tokens {
     }
     if (this.isUntried(this.usable.token)) {
       this.#selections?.reload();
-    } else {
+    } else if (!this.#selections?.canRevert) {
+      // The stream has this token, and is not still loading its rows.
       this.#selections?.fallback.noteRows(this.usable);
     }
   }
