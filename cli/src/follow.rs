@@ -20,7 +20,7 @@ use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
 use kvwatch::mirror::View;
-use kvwatch::source::Source;
+use kvwatch::source::{Source, Status};
 use kvwatch::{Batch, Bookmark, RecvError, Revision, WatchOptions, Watcher};
 use tokio::task::yield_now;
 use tokio::time::timeout;
@@ -90,6 +90,8 @@ struct Follower<'a> {
     handle: Handle,
     /// The time at which the position last moved, or its watcher was opened.
     advanced: Instant,
+    /// The last time at which the source was receiving a backlog that is worth waiting for.
+    was_behind: Instant,
 }
 
 /// Follows the source until the user stops it. Neither the output nor the keeper is borrowed while this waits.
@@ -120,6 +122,7 @@ pub(crate) async fn follow(
             machine: Machine::new(plan.policy, mark, plan.position.clone(), present),
             handle,
             advanced: Instant::now(),
+            was_behind: Instant::now(),
         };
         driver.run(follower.run()).await?
     };
@@ -332,12 +335,8 @@ impl Follower<'_> {
         {
             return Ok(step);
         }
-        // On a slow link, one message of the backlog can take longer than `QUIET`.
-        if origin.kind.waits_while_behind && self.handle.source.status().is_behind() {
-            self.advanced = Instant::now();
-        }
-        if self.advanced.elapsed() >= QUIET && watcher.is_empty() && !watcher.is_behind() {
-            let status = self.handle.source.status();
+        let status = self.handle.source.status();
+        if self.is_silent(origin, &status) && watcher.is_empty() && !watcher.is_behind() {
             match self.machine.silent(origin.hub.revision(), status.error()) {
                 Step::Receive => {}
                 other => return Ok(other),
@@ -356,6 +355,18 @@ impl Follower<'_> {
             Ok(Err(RecvError::Lagged(lag))) => self.machine.lagged(lag.reason),
             Ok(Err(RecvError::Closed(_))) => Step::NextHub,
         })
+    }
+
+    /// Whether the position has rested for [`QUIET`], and no backlog is on its way.
+    fn is_silent(&mut self, origin: &Origin, status: &Status) -> bool {
+        // On a slow link, one message of the backlog can take longer than `QUIET`.
+        if origin.kind.waits_while_behind && status.is_behind() {
+            self.was_behind = Instant::now();
+            return false;
+        }
+        // A failure gets no more time, or a link that breaks within each message would be tried for ever.
+        let has_failed = status.error().is_some();
+        self.advanced.elapsed() >= QUIET && (has_failed || self.was_behind.elapsed() >= QUIET)
     }
 
     fn pass_changes(&mut self, origin: &Origin, batch: &Batch<'_>) -> Result<Step, Error> {

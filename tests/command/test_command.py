@@ -506,6 +506,22 @@ class EtcdTest(PositionTest):
         printed = subprocess.run(line, check=True, capture_output=True, timeout=LIMIT).stdout
         self.assertEqual(printed.count(b'"type":"put"'), 20)
 
+    def test_once_fails_if_its_backlog_never_arrives(self):
+        link, write_backlog = self.slow_etcd()
+        line = [KVWATCH, "tail", f"etcd://{link.address}", "--prefix", "app/", "--once", "--position", self.directory / "position"]
+        subprocess.run(line, check=True, capture_output=True, timeout=LIMIT)
+        write_backlog()
+        received = link.received
+        tail = self.start(*line)
+        # Each connection ends after half of the backlog.
+        for _ in range(10):
+            eventually(lambda limit=received + 1_200_000: link.received > limit or tail.process.poll() is not None)
+            link.cut()
+            received = link.received
+            link.mend()
+        self.assertEqual(tail.process.poll(), 1)
+        tail.says("the backlog is incomplete")
+
     def test_follows_and_serves_a_real_etcd(self):
         port, etcdctl = self.etcd()
         etcdctl("put", "app/a", "1")
