@@ -44,7 +44,7 @@ pub(super) struct Connection {
     pub(super) message_bytes: usize,
     pub(super) page_sizes: PageSizes,
     pub(super) abilities: Abilities,
-    /// Whether the member is `etcd grpc-proxy`.
+    /// Whether the member is `etcd grpc-proxy`, or may be.
     pub(super) is_grpc_proxy: bool,
 }
 
@@ -199,7 +199,11 @@ impl Connection {
         let members = self.with_timeout(cluster.member_list(self.request(MemberListRequest {})));
         let (status, members) = tokio::join!(status, members);
         // Unless its `--advertise-client-url` is empty, the proxy responds by itself, and without a header.
-        self.is_grpc_proxy = members.is_ok_and(|members| members.get_ref().header.is_none());
+        self.is_grpc_proxy = match members {
+            Ok(members) => members.get_ref().header.is_none(),
+            // The proxy refuses nobody. After any other failure, the proxy's range is safe with every server.
+            Err(status) => !is_refusal(&status),
+        };
         self.abilities = match status {
             Ok(status) => Abilities::of(&status.version),
             // Some releases, such as 3.6.0, show their version only to the root role. The source then assumes an

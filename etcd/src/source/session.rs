@@ -362,7 +362,7 @@ impl Session {
         let prev_kv = self.options.asks_for_prev_values() && !self.reads_previous;
 
         let range = if connection.is_grpc_proxy {
-            own_range(connection).await
+            own_range(connection).await?
         } else {
             self.range.to_wire()
         };

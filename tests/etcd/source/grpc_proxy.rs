@@ -258,13 +258,11 @@ async fn single_key_gets_its_whole_backlog() {
     gets_a_whole_backlog(&keys, |source| source.key("k/a")).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn each_source_has_its_own_watch() {
-    let etcd = Proxied::start().await;
+async fn assert_own_watches(etcd: &Proxied, source: impl Fn() -> EtcdSource) {
     let mut watchers = Vec::new();
     let mut counts = Vec::new();
     for _ in 0..3 {
-        let (handle, watcher) = follow(|| etcd.source()).await;
+        let (handle, watcher) = follow(&source).await;
         watchers.push((handle, watcher));
         // The proxy merges watches only when they get a response.
         for _ in 0..20 {
@@ -276,6 +274,20 @@ async fn each_source_has_its_own_watch() {
         counts.push(etcd.watches());
     }
     assert_eq!(counts, [counts[0], counts[0] + 1, counts[0] + 2]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_source_has_its_own_watch() {
+    let etcd = Proxied::start().await;
+    assert_own_watches(&etcd, || etcd.source()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_lookups_cause_no_sharing() {
+    let etcd = Proxied::start().await;
+    let relay = Relay::to(&etcd.proxy.url(), Answers::FailingLookups).await;
+    let source = || patient_source([relay.url()]).key("k/a").silence(10 * HANG);
+    assert_own_watches(&etcd, source).await;
 }
 
 /// The proxy merges the watches of one range although some are behind, which can move a current client past events.
@@ -334,14 +346,20 @@ async fn roles_need_only_their_own_keys() {
     ] {
         let _answer = etcdctl.run(&Vec::from_iter(command.split(' ')));
     }
-    let of_prefix = follow(|| etcd.source().user("prefix", "secret")).await;
-    let of_key = follow(|| etcd.source().key("k/a").user("key", "secret")).await;
-    eventually("root writes", || {
-        let put = etcdctl.output(&["--user=root:secret", "put", "k/a", "1"]);
-        put.status.success()
-    });
-    for (_handle, mut watcher) in [of_prefix, of_key] {
+    // The proxy opens all watches at etcd with the token of the first. So the wider role must be watching first.
+    let mut sources = Vec::new();
+    for user in ["prefix", "key"] {
+        let source = || match user {
+            "key" => etcd.source().key("k/a").user(user, "secret"),
+            _ => etcd.source().user(user, "secret"),
+        };
+        let (handle, mut watcher) = follow(source).await;
+        eventually("root writes", || {
+            let put = etcdctl.output(&["--user=root:secret", "put", "k/a", "1"]);
+            put.status.success()
+        });
         assert_eq!(watcher.recv_timeout(HANG).unwrap().key(), "k/a");
+        sources.push((handle, watcher));
     }
 }
 

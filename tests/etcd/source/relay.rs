@@ -42,6 +42,8 @@ pub(in super::super) enum Answers {
     StalledWatch,
     /// A member whose responses to reads take 20 ms on their way back.
     SlowReads,
+    /// A member that cannot list its cluster, and fails every other read that starts at a long key.
+    FailingLookups,
 }
 
 /// Ends with the test.
@@ -173,6 +175,9 @@ impl Service<http::Request<Body>> for Member {
             (Answers::GuardedStatus, "/etcdserverpb.Maintenance/Status") => {
                 Status::permission_denied("etcdserver: permission denied").into_http()
             }
+            (Answers::FailingLookups, "/etcdserverpb.Cluster/MemberList") => {
+                Status::unavailable("the member is busy").into_http()
+            }
             (_, "/etcdserverpb.KV/Range") => return KvServer::new(self.clone()).call(request),
             (Answers::SlowWatch | Answers::StalledWatch, WATCH) => {
                 let passing = self.channel.clone().oneshot(request);
@@ -201,7 +206,18 @@ impl Kv for Member {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<RangeResponse>, Status> {
-        lock(&self.shared).ranges.push(request.get_ref().clone());
+        let is_long = |range: &RangeRequest| range.key.len() > 1000;
+        let fails = {
+            let mut shared = lock(&self.shared);
+            shared.ranges.push(request.get_ref().clone());
+            let long_reads = shared.ranges.iter().filter(|range| is_long(range));
+            shared.answers == Answers::FailingLookups
+                && is_long(request.get_ref())
+                && long_reads.count() % 2 == 1
+        };
+        if fails {
+            return Err(Status::unavailable("the member is busy"));
+        }
         let kv = KvClient::new(self.channel.clone());
         let response = kv
             .max_decoding_message_size(usize::MAX)

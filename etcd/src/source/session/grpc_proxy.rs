@@ -12,8 +12,10 @@
 //! watches a [range of its own](own_range).
 
 use bytes::Bytes;
+use tonic::Status;
 
 use crate::keys::End;
+use crate::source::answers::is_refusal;
 use crate::source::connection::Connection;
 use crate::wire::etcdserverpb::RangeRequest;
 
@@ -21,7 +23,7 @@ use crate::wire::etcdserverpb::RangeRequest;
 const PADDING_BYTES: usize = 1024;
 
 /// A range that has the source's keys, but that no other client watches, if permissions allow.
-pub(super) async fn own_range(connection: &Connection) -> (Bytes, Bytes) {
+pub(super) async fn own_range(connection: &Connection) -> Result<(Bytes, Bytes), Status> {
     let range = connection.source_range();
     let (start, _) = range.to_wire();
     let end = match range.end() {
@@ -31,7 +33,7 @@ pub(super) async fn own_range(connection: &Connection) -> (Bytes, Bytes) {
     };
     // A narrower range needs no further permission.
     if let Some(lower_end) = just_below(&end) {
-        return (start, lower_end);
+        return Ok((start, lower_end));
     }
     // The end cannot move without dropping a key. Move the start instead, if the user may read that range.
     if let Some(lower_start) = just_below(&start) {
@@ -41,12 +43,14 @@ pub(super) async fn own_range(connection: &Connection) -> (Bytes, Bytes) {
             count_only: true,
             ..RangeRequest::default()
         };
-        if connection.range(count).await.is_ok() {
-            return (lower_start, end);
+        match connection.range(count).await {
+            Ok(_) => return Ok((lower_start, end)),
+            Err(status) if is_refusal(&status) => {}
+            Err(status) => return Err(status),
         }
     }
     // For a single key, this form still avoids the usual watch. But two sources of that key may share it.
-    (start, end)
+    Ok((start, end))
 }
 
 /// A random bound so close below `bound` that no real key lies between them. For example, `k0` becomes `k/`,
