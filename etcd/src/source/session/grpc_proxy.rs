@@ -15,7 +15,6 @@ use bytes::Bytes;
 use tonic::Status;
 
 use crate::keys::End;
-use crate::source::answers::is_refusal;
 use crate::source::connection::Connection;
 use crate::wire::etcdserverpb::RangeRequest;
 
@@ -45,7 +44,8 @@ pub(super) async fn own_range(connection: &Connection) -> Result<(Bytes, Bytes),
         };
         match connection.range(count).await {
             Ok(_) => return Ok((lower_start, end)),
-            Err(status) if is_refusal(&status) => {}
+            // The proxy passes the message on without its code.
+            Err(status) if status.message().contains("permission denied") => {}
             Err(status) => return Err(status),
         }
     }
