@@ -33,8 +33,8 @@ pub enum EndReason {
     /// have committed more.
     PublisherPanicked,
     /// The store was rolled back or replaced: see [`Publisher::reset`](crate::Publisher::reset).
-    /// Everything published was delivered first. Read the store again, and watch the hub of its new
-    /// engine.
+    /// Everything published was first delivered or reported as a lag. Read the store again, and watch the hub of its
+    /// new engine.
     SourceReset,
     /// The engine has ended, and the store may have a commit that was never published.
     ///

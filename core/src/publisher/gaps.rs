@@ -103,9 +103,11 @@ impl Publisher {
     ///
     /// If `revision` is the next revision, there is no gap, and the difference is an ordinary transaction.
     ///
-    /// If an earlier publish under the store's own revision failed or was cancelled, or a write is
-    /// [in doubt](super::Permit#a-dropped-permit), the engine first reports that write as [lost](Self::lost). The store
-    /// may have applied the write before the jump, and the difference would then lack it.
+    /// If the publish of a skipped revision failed or was cancelled, or a write is
+    /// [in doubt](super::Permit#a-dropped-permit), the call first reports that write as [lost](Self::lost). Suppose that
+    /// the publish of 2 failed before the resync to 32. Watchers get either outcome of the last case above, depending on
+    /// timing. **`changes` must then be the difference from the store's state at 2**, because a consumer may reach that
+    /// state by a read or a replay. If you do not have that state, call `lost(32)` instead of `resync`.
     ///
     /// Watchers do not ask the [`Replay`](crate::Replay) source for the skipped revisions while the history has the
     /// resync, but they do afterwards. The source's [`oldest`](crate::Replay::oldest) must then be above `revision`,
@@ -176,9 +178,12 @@ impl Publisher {
     /// [`Timeout`](WaitError::Timeout): the reset continues in the background, and the replay source may still be read.
     /// **Do not change the store yet.** Keep a hub, and wait until [`Hub::ended`](crate::Hub::ended) or
     /// [`Hub::end_reason`](crate::Hub::end_reason) returns [`EndReason::SourceReset`]. The last read has then returned.
+    /// If the hub ends for another reason, proceed as for `Closed`.
     ///
-    /// [`Closed`](WaitError::Closed): the dispatcher had already stopped. No new read of the replay source starts, but
-    /// the call has not waited for a running one.
+    /// [`Closed`](WaitError::Closed): the engine has ended for another reason, which watchers get instead of
+    /// `SourceReset`. A read of the replay source may still be running, and the engine cannot tell you when it returns.
+    /// **Before you change the store**, make your replay source fail all further reads, and wait for its running ones.
+    /// Also close and discard the engine's mirrors, which do not learn of the reset.
     pub fn reset(mut self, timeout: Duration) -> Result<(), WaitError> {
         self.close_replay();
         self.end(EndReason::SourceReset, timeout)

@@ -223,7 +223,8 @@ impl Publisher {
     /// ```
     ///
     /// # Errors
-    /// [`Closed`](WaitError::Closed) if the dispatcher had stopped for another reason.
+    /// [`Closed`](WaitError::Closed) if the engine has ended for another reason. **Do not change the store yet**: see
+    /// [`reset`](Self::reset).
     pub fn reset_async(mut self) -> impl Future<Output = Result<(), WaitError>> + Send {
         self.close_replay();
         self.end_async(EndReason::SourceReset)
