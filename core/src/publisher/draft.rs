@@ -236,7 +236,12 @@ impl Draft<'_> {
     /// The async version of [`publish`](Self::publish).
     ///
     /// Cancel safe: if the future is dropped before it completes, nothing is published, and the draft keeps its changes.
-    /// If you neither retry nor roll them back, dropping the draft counts as [a cancelled publish](Publisher#publishing-from-async-tasks).
+    /// If you then drop the draft without a retry or a rollback, its changes count as committed, not as in doubt:
+    ///
+    /// - Without `at`, watchers get a lag at once, so you need not call [`Publisher::lost`]. An engine with a
+    ///   [`Replay`](crate::Replay) source ends with [`Unpublished`](crate::EndReason::Unpublished) instead.
+    /// - With `at`, publish the same revisions again, or report them with `lost`. Otherwise, watchers get a lag when a
+    ///   later publish starts above them, or end with `Unpublished` at a shutdown.
     ///
     /// ```
     /// # use kvwatch_core::Builder;
