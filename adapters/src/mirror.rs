@@ -86,6 +86,9 @@
 //! - If a read contains two commits that are both still unpublished, the first one's events briefly undo the second one's
 //!   changes to the same keys. To avoid that, publish each commit before the next one begins.
 //!
+//! A read with a lower number than the hub's keeps its number, and the mirror may reject it as
+//! [too old](MirrorError::Stale).
+//!
 //! A view is a persistent map: a change copies only the path to its key. Taking a view costs a short
 //! lock and a reference count. Readers and the driver never wait for each other's work.
 //!

@@ -50,11 +50,15 @@ const STORE_BEHIND: Backoff = Backoff::new(Duration::from_millis(10), Duration::
 /// how often, or leave that to [`run_retrying`](Self::run_retrying). The same applies to a read that is
 /// too old, or older than the current view: see [`MirrorError`].
 ///
-/// After a lag, a read must contain the missed revisions. Suppose that revisions 5 to 7 were reported as lost, and a
-/// slow replica is still at 4. [`run`](Self::run) then does not return. It reads again after pauses of up to 2 s, and
-/// [`Mirror::health`] reports the error meanwhile. In [`run_async`](Self::run_async), a short-lived thread times each
-/// pause. However, if the hub refuses a watch right after the read's revision as compacted, `run` returns
-/// [`MirrorError::Stale`].
+/// If a read lacks revisions that the mirror has missed, the driver starts a new watch right after the read's revision.
+/// Suppose that revisions 5 to 7 were [lost](crate::Publisher::lost), and the driver's first read after that lag comes
+/// from a slow replica:
+///
+/// - If the replica is at 4, the new watch gets the same lag. [`run`](Self::run) reads again after pauses of up to 2 s,
+///   and [`Mirror::health`] reports the error meanwhile. In [`run_async`](Self::run_async), a short-lived thread times
+///   each pause.
+/// - If the replica is at 5, the hub refuses the new watch as compacted, and `run` returns [`MirrorError::Stale`].
+///   Call `run` again, or use `run_retrying`.
 ///
 /// ```
 /// use kvwatch::mirror::{Mirror, Snapshot, SnapshotRequest};

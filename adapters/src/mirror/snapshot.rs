@@ -71,9 +71,13 @@ pub trait SnapshotReader {
 
     /// The store's current state, if it keeps one [in memory](Snapshot::apply). This must not block.
     ///
-    /// If the mirror's selector matches every key in this snapshot, the mirror uses the snapshot as its view instead
-    /// of applying events. The store and the mirror then share one copy of the data. A mirror that decodes values or
-    /// keeps past views always applies events. Default: `None`.
+    /// The mirror uses the snapshot as its view instead of applying events, so both share one copy of the data. **The
+    /// snapshot must be exactly the state at its revision, as the engine numbers it.** The mirror cannot check that.
+    /// Return `None`, the default, if the store's numbers may differ. Any call may return `None`, as when a lock is busy.
+    ///
+    /// The mirror applies the events, without waiting, if it gets `None`, or if the snapshot is older than those events,
+    /// is not published yet, or has a key outside the selector. A mirror that decodes values or keeps past views always
+    /// applies events.
     fn in_memory(&self) -> Option<Snapshot> {
         None
     }
