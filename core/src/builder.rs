@@ -193,8 +193,8 @@ impl Builder {
     /// Sets the last revision that the store has committed. Default: 0.
     ///
     /// This is the last commit, whereas [`WatchOptions::start_revision`](crate::WatchOptions::start_revision) is
-    /// the first revision to deliver. The next transaction gets a higher revision. Older revisions count as
-    /// compacted.
+    /// the first revision to deliver. The next transaction gets a higher revision. Revisions up to `last_committed`
+    /// count as compacted, unless a [`Replay`](crate::Replay) source has them.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};

@@ -96,7 +96,7 @@ impl Hub {
     ///
     /// # Errors
     /// See [`WatchError`]. [`Compacted`](WatchError::Compacted) occurs only if the options have a start
-    /// revision.
+    /// revision or a bookmark.
     pub fn watch_with(
         &self,
         selector: impl Into<Selector>,

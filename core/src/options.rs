@@ -137,7 +137,7 @@ impl WatchOptions {
     /// The watch fails with [`OtherEpoch`](crate::WatchError::OtherEpoch) if the bookmark belongs to an
     /// epoch that the engine does not [continue](crate::Builder::continues), and with
     /// [`RolledBack`](crate::WatchError::RolledBack) if the store has lost revisions that the bookmark
-    /// covers.
+    /// covers. It fails with [`Compacted`](crate::WatchError::Compacted) if the events after the bookmark are gone.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, WatchOptions};
