@@ -10,7 +10,8 @@ use crate::log::runs::{Runs, RunsIter};
 use crate::log::segment::{Run, RunIter};
 
 /// All available events of a watcher, returned by [`Watcher::recv_batch`](crate::Watcher::recv_batch).
-/// A batch holds whole transactions in order, and is never empty.
+/// A batch holds whole transactions in order, and is never empty. However, if you have already received part of a
+/// transaction event by event, the batch starts with the rest of that transaction.
 ///
 /// The events borrow from the batch. [`EventRef::to_event`] and [`EventRef::to_change`] return owned
 /// ones.

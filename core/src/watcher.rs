@@ -200,6 +200,7 @@ impl Watcher {
     /// [`recv_batch_async`](Self::recv_batch_async) instead.
     ///
     /// The events are borrowed, so there is no per-event cost. They all count as delivered, whether you read them or not.
+    /// If [`recv`](Self::recv) has returned part of a transaction, the batch starts with the rest.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, Selector};
