@@ -106,7 +106,7 @@ pub(super) enum Cause {
         reason: String,
     },
     #[error(
-        "keys spell a `numeric` or `char(n)` in several ways, so --where filters the rows of `{0}`: write this prefix as a --where too"
+        "keys spell a `numeric` or `char(n)` in several ways, so --where filters the rows of `{0}`: write this prefix as a --where too, or remove it if it names the whole table"
     )]
     PrefixBesideFilter(String),
     #[error(
