@@ -104,10 +104,10 @@ impl Publisher {
     /// If `revision` is the next revision, there is no gap, and the difference is an ordinary transaction.
     ///
     /// If the publish of a skipped revision failed or was cancelled, or a write is
-    /// [in doubt](super::Permit#a-dropped-permit), the call first reports that write as [lost](Self::lost). Suppose that
-    /// the publish of 2 failed before the resync to 32. Watchers get either outcome of the last case above, depending on
-    /// timing. **`changes` must then be the difference from the store's state at 2**, because a consumer may reach that
-    /// state by a read or a replay. If you do not have that state, call `lost(32)` instead of `resync`.
+    /// [in doubt](super::Permit#a-dropped-permit), **first call [`lost`](Self::lost) with the store's last revision
+    /// before the jump. Then pass the difference from the state at that revision**, because a consumer may reach that
+    /// state by a read or a replay. If you do not have that state, call `lost(32)` instead of `resync`. Without a call of
+    /// `lost`, `resync` itself reports such a write as lost, but may have to guess its revision.
     ///
     /// Watchers do not ask the [`Replay`](crate::Replay) source for the skipped revisions while the history has the
     /// resync, but they do afterwards. The source's [`oldest`](crate::Replay::oldest) must then be above `revision`,
