@@ -47,7 +47,9 @@ use crate::error::{Entries, PublishError};
 ///
 /// In the first case, after revision 1, the lag is 2 and the publish gets 3. If the write in doubt has not committed,
 /// the store calls that publish 2. The engine then counts ahead of the store. A current read of the store has a lower
-/// number than the hub, so a mirror may reject it as too old.
+/// number than the hub, so a mirror may reject it as too old until the store has committed more. The offset stays
+/// until you build a new engine at the store's last revision, with a new epoch and no lineage. To avoid the offset,
+/// call `lost` before the next publish.
 // It has no `Drop`, which would extend its borrow: a store could then not call `lost` after a failed commit.
 #[derive(Debug)]
 #[must_use = "a dropped permit can cause a lag: publish through it, or call `abort`"]
