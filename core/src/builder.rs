@@ -213,7 +213,8 @@ impl Builder {
     ///
     /// By default, revisions are consecutive. If the store publishes 5 and then 8, watchers get a lag for 6 and 7,
     /// because a commit or a snapshot may be missing. With sparse revisions, such a skip causes no lag, so **the
-    /// store must report every unpublished commit itself**, with [`Publisher::lost`]. With either setting, numbers
+    /// store must report every unpublished commit itself**, with [`Publisher::lost`]. A skip still causes a lag after a
+    /// refused or cancelled publish of a skipped revision, or a dropped permit or draft. With either setting, numbers
     /// that are skipped within one publish call cause no lag.
     ///
     /// ```
@@ -327,10 +328,13 @@ impl Builder {
     /// [`try_recv`](crate::Watcher::try_recv) finds them only once they are dispatched.
     ///
     /// **Turning it off also removes the protection against bursts.** Some watchers lose events if their queue
-    /// overflows: those with [`Overflow::Cancel`](crate::Overflow::Cancel), and all watchers if the history is smaller
-    /// than [the publisher's queue](Self::ingress_capacity). With inline dispatch, the publisher dispatches before the
-    /// waiting events could fill such a watcher's queue. Without it, events pile up while the dispatcher is delayed,
-    /// and can then overflow the queue of even a fast watcher.
+    /// overflows: those with [`Overflow::Cancel`](crate::Overflow::Cancel), and all watchers if `history_events` is below
+    /// [`ingress_capacity`](Self::ingress_capacity), or `history_bytes` below `ingress_bytes`. With inline dispatch, the
+    /// publisher dispatches before the waiting events could fill such a watcher's queue.
+    ///
+    /// Without inline dispatch, events pile up while the dispatcher is delayed,
+    /// and can then overflow the queue of even a fast watcher. Size the history for all events of a full publisher's
+    /// queue: 4096 calls of 5 changes each need 20,480 events.
     ///
     /// Wakers must return promptly either way. Without inline dispatch, a blocking waker delays the dispatcher, and
     /// publishing continues until the publisher's queue is full.
