@@ -45,7 +45,7 @@ pub use iter::{Iter, TryIter};
 ///   [`RecvError::Lagged`] with the missed revisions, and resumes after them. With
 ///   [`Overflow::Cancel`](crate::Overflow::Cancel) it ends instead.
 /// - **Dropping:** `drop` unregisters the watcher and frees its events before it returns. A leaked
-///   watcher holds at most one full queue.
+///   watcher holds at most one full queue, and the buffer described below.
 /// - **Closing:** after the publisher is dropped, the watcher receives everything published. Every
 ///   later receive returns [`RecvError::Closed`] with the reason.
 ///
