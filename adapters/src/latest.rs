@@ -174,8 +174,8 @@ impl Latest {
         self.buffer.len()
     }
 
-    /// Borrows the watcher, for example for its ID, its selector or a [`Closer`](crate::Closer). The
-    /// watcher's [`bookmark`](Watcher::bookmark) stays before the buffered events, whereas its progress counts them as
+    /// Borrows the watcher, for example for its ID, its selector or a [`Closer`](crate::Closer). Unlike that of a plain
+    /// watcher, its [`bookmark`](Watcher::bookmark) stays before the buffered events, whereas its progress counts them as
     /// received.
     pub fn get_ref(&self) -> &Watcher {
         &self.watcher
