@@ -41,8 +41,9 @@
 //!
 //! # Rules for followers
 //!
-//! 1. **Report a failed read as a failure.** Call [`Sink::failed`], and try again. Never conclude from a failed read
-//!    that changes were compacted or missed, that the store is empty, or that access is denied.
+//! 1. **Report a failed read as a failure.** Call [`Sink::failed`], and try again. Never conclude from a timeout or
+//!    an unknown error that changes are gone, that the store is empty, or that access is denied. If the store itself
+//!    answers "permission denied", **call [`Sink::refused`] instead**. If it answers "compacted", follow rule 3.
 //! 2. **Fail fast when opening, and retry afterwards.** Create the sink only once the store has responded. From then
 //!    on, report a [refusal](Sink::refused) only if it comes from the store itself. A proxy's 404 or login page is an
 //!    outage.
