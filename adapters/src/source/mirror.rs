@@ -155,6 +155,7 @@ impl SourceMirror {
     /// This is the source's status, with two exceptions. The mirror of a live source is stale while the state is being
     /// read or cannot be read, and while the mirror's own [age](Self::freshness) exceeds `stale_after`. Once the driver
     /// is dropped, the mirror of a running source is ended without an error, even if the store refuses that source.
+    /// **Stop serving a mirror when you drop its driver**, because its status no longer shows a refusal.
     ///
     /// ```
     /// # use kvwatch::mirror::{Snapshot, SnapshotRequest};
