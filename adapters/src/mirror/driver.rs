@@ -47,16 +47,17 @@ const STORE_BEHIND: Backoff = Backoff::new(Duration::from_millis(10), Duration::
 ///
 /// The step returns the error and changes nothing: readers keep the last state, the watcher stays
 /// registered, and waiting readers keep waiting. The next step retries the read. You decide when and
-/// how often, or leave that to [`run_retrying`](Self::run_retrying). The same applies to a read that is
-/// too old, or older than the current view: see [`MirrorError`].
+/// how often, or leave that to [`run_retrying`](Self::run_retrying). A step also returns an error for a
+/// read that is older than the current view: see [`MirrorError`].
 ///
 /// If a read lacks revisions that the mirror has missed, the driver starts a new watch right after the read's revision.
 /// Suppose that revisions 5 to 7 were [lost](crate::Publisher::lost), and the driver's first read after that lag comes
 /// from a slow replica:
 ///
-/// - If the replica is at 4, the new watch gets the same lag. [`run`](Self::run) reads again after pauses of up to 2 s,
-///   and [`Mirror::health`] reports the error meanwhile. In [`run_async`](Self::run_async), a short-lived thread times
-///   each pause.
+/// - If the replica is at 4, the new watch gets the same lag. Each further read at 4 makes the step return
+///   [`MirrorError::Stale`], which [`Mirror::health`] reports too. A loop over `step` must pause by itself.
+///   [`run`](Self::run) does not return this error, but reads again after pauses of up to 2 s. In
+///   [`run_async`](Self::run_async), a short-lived thread times each pause.
 /// - If the replica is at 5, the hub refuses the new watch as compacted, and `run` returns [`MirrorError::Stale`].
 ///   Call `run` again, or use `run_retrying`.
 ///
