@@ -114,6 +114,14 @@ class Rule:
     def tests_user(self) -> bool:
         return bool(self.roles) or self.joins != self.comparisons or any(condition.owner == "token" for condition in self.conditions)
 
+    def may_admit_strangers(self) -> bool:
+        """Any condition on a claim may be among the required ones, which strangers meet."""
+        return not self.roles and self.joins == self.comparisons
+
+    def is_open(self) -> bool:
+        tests_row = bool(self.comparisons) or any(condition.owner != "token" for condition in self.conditions)
+        return self.is_public or (self.may_admit_strangers() and not tests_row)
+
     def __str__(self) -> str:
         head = " and ".join(f"{self.name}.{comparison}" for comparison in self.comparisons) or self.name
         tail = " and ".join([*map(str, self.conditions), *self.roles])
@@ -349,11 +357,11 @@ class RuleSet:
     def _share_on_purpose(self, name: Name) -> None:
         """Marks as meant each rule that the start may refuse, because its parent is both personal and shown to others."""
         for rule in name.rules:
-            if rule.is_public or rule.tests_user() or not rule.source or rule in self.loose_links():
+            if rule.is_public or not rule.may_admit_strangers() or not rule.source or rule in self.loose_links():
                 continue
             parent = self.names[rule.source]
             has_set = any(other.is_set and other.table == parent.name for other in self.names.values())
-            is_open = any(other.is_public or not (other.comparisons or other.conditions or other.roles) for other in parent.rules)
+            is_open = any(other.is_open() for other in parent.rules)
             is_identity = any(part.column == "id" and part.source == "token" for other in parent.rules for part in other.comparisons)
             if not parent.is_set and ((is_open and has_set) or ((is_open or is_identity) and len(parent.rules) > 1)):
                 rule.conditions.append(Condition("token", "sub", "!=NULL"))
@@ -366,12 +374,8 @@ class RuleSet:
             name.where += [dataclasses.replace(condition, owner=name.name) for condition in missing]
 
     def _admits_strangers(self, name: Name) -> bool:
-        def admits(rule: Rule) -> bool:
-            tests = [condition for condition in rule.conditions if condition.owner == "token" and condition.field != "sub"]
-            is_narrow = rule.roles or rule.joins != rule.comparisons or any(condition.test != "=NULL" for condition in tests)
-            return not is_narrow and (not rule.source or self._admits_strangers(self.names[rule.source]))
-
-        return any(map(admits, name.rules))
+        rules = [rule for rule in name.rules if rule.may_admit_strangers()]
+        return any(not rule.source or self._admits_strangers(self.names[rule.source]) for rule in rules)
 
     def _draw_key(self, numbers: Random, name: Name) -> None:
         if name.needs_key() or numbers.random() < 0.2:

@@ -39,8 +39,8 @@ class AudienceTest(teams.SqliteTeams):
         self.assertEqual(self.audience("set open=projects", "public open", "grant tasks.project_id=open.id"), {"stranger": "tasks"})
 
     def test_conditions_on_claims_are_named(self):
-        rules = [*OWNED, "grant projects if token.role=authenticated", "grant notes.id=tasks.id if token.plan!=NULL"]
-        role = "token.role=authenticated"
+        rules = [*OWNED, "grant projects if token.role=member", "grant notes.id=tasks.id if token.plan!=NULL"]
+        role = "token.role=member"
         self.assertEqual(self.audience(*rules)["stranger"], f"notes (if token.plan!=NULL and {role}), projects (if {role}), tasks (if {role})")
         self.assertIn(f"tasks (if token.level=1 or {role})", self.audience(*rules, "grant projects if token.level=1")["stranger"])
 

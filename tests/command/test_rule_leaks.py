@@ -26,6 +26,12 @@ TODOS = "grant issues.owner=accounts.id"
 TEAM_ISSUES = [MEMBERS, "key issues=", BY_TEAM]
 PUBLIC_ISSUES = "public issues if sharing=public"
 FEED = ["grant issues", "where issues.sharing=public", "alias feed=issues"]
+# Each condition, with the lines under which every new account meets it.
+FOR_ANYBODY = [
+    ("token.role=authenticated", []),
+    ("token.email_verified=true", []),
+    ("token.aal=aal2", ["require token.aal=aal2"]),
+]
 BOARDS = ["key boards=", "grant boards.owner=token.sub"]
 
 
@@ -63,10 +69,40 @@ class ParentTest(Leaks, tracker.Sqlite):
         self.assertEqual(self.rows("issues", EVE), ["issues/1,1"])
 
     def test_a_shared_identity_is_refused(self):
-        for other in ["grant accounts.org=token.org", "grant accounts if org!=NULL", "grant accounts if token.sub!=NULL"]:
-            self.assertIn("--set me=accounts", self.refused(*OWN, other, TODOS))
-        self.serve_as_meant(*OWN, "grant accounts.org=token.org", replacing=f"{TODOS} if sharing=public")
-        self.assertEqual([self.rows("issues", BOB, org=org) for org in ["acme", "other"]], [["issues/1,1"], []])
+        authors = ["grant notes", "grant accounts.org=notes.org"]
+        for lines in [["grant accounts if org!=NULL"], authors]:
+            self.assertIn("--set me=accounts", self.refused(*OWN, *lines, TODOS))
+        self.refused("key accounts=", "grant accounts.id=token.account", "grant accounts if org!=NULL", TODOS)
+        self.serve_as_meant(*OWN, "grant accounts if org!=NULL", replacing=f"{TODOS} if sharing=public")
+        self.assertEqual(self.rows("issues", EVE), ["issues/1,1"])
+
+    def test_conditions_that_anybody_meets_protect_no_parent(self):
+        for condition, required in [*FOR_ANYBODY, ("token.sub!=NULL", [])]:
+            for own in [OWN, ME, ["key accounts=", "grant accounts.email=token.email"]]:
+                self.refused(*required, *own, f"grant accounts if {condition}", TODOS)
+        self.explain(["require token.aal=aal1", *OWN, "grant accounts if token.aal=aal2", TODOS])
+
+    def test_conditions_that_anybody_meets_protect_no_child(self):
+        for condition, required in [("token.banned=NULL", []), *FOR_ANYBODY]:
+            self.refused(*required, *OWN, "grant accounts", f"{TODOS} if {condition}")
+            self.refused(*required, *TEAM_ISSUES, PUBLIC_ISSUES, f"{COMMENTS} if {condition}")
+        self.serve_as_meant(*OWN, "grant accounts", replacing=f"{TODOS} if token.banned=NULL")
+        self.assertEqual([self.rows("issues", EVE), self.rows("issues", EVE, banned=True)], [["issues/1,1"], []])
+
+    def test_a_tenants_admins_only_warn(self):
+        self.commit("CREATE TABLE seats(id integer PRIMARY KEY, auth text, org text, role text)")
+        self.commit(insert("seats", id=1, auth=BOB, org="acme", role="admin"), insert("seats", id=2, auth=EVE, org="acme", role="member"))
+        self.install("seats")
+        self.serve_rules(*OWN, "set admin_of=seats", "grant admin_of.auth=token.sub if role=admin", "grant accounts.org=admin_of.org", TODOS)
+        self.logged("warning:", "--set me=accounts")
+        self.assertEqual([self.rows("issues", sub) for sub in [ANN, BOB, EVE]], [["issues/1,1"], ["issues/1,1"], []])
+
+    def test_a_second_personal_rule_only_warns(self):
+        friends = ["set friends=members", "grant friends.user_id=token.sub", "grant accounts.id=friends.project_id"]
+        for lines in [["grant accounts.tag=token.sub"], ["grant accounts.tag=token.session"], ["grant accounts.org=token.org"], friends]:
+            self.serve_rules(*OWN, *lines, TODOS)
+            self.logged("warning:", "--set me=accounts")
+            self.assertEqual([self.rows("issues", sub) for sub in [ANN, EVE]], [["issues/1,1"], []])
 
     def test_a_public_parent_is_refused(self):
         self.assertIn("Children of public rows", self.refused(*TEAM_ISSUES, PUBLIC_ISSUES, COMMENTS))
@@ -122,6 +158,10 @@ class AliasTest(Leaks, tracker.Sqlite):
         self.commit(issue(1, sharing="public"), issue(2), issue(3, sharing=None))
         self.serve_as_meant(*FEED, replacing="public feed")
         self.assertEqual(self.state(None), ["feed/1", "feed/2", "feed/3"])
+
+    def test_conditions_that_anybody_meets_protect_no_alias(self):
+        for condition, required in FOR_ANYBODY:
+            self.refused(*FEED, *required, f"grant feed if {condition}")
 
     def test_the_remedy_hides_the_drafts(self):
         self.commit(issue(1, sharing="public"), issue(2))
@@ -179,7 +219,7 @@ class Tenants(Leaks):
 
     def test_a_new_index_keeps_the_server_running(self):
         self.commit(insert("people", id=1, password=ANN, tag="acme"), issue(1, owner=1))
-        rules = ["key people=", "grant people.password=token.sub", "grant people.tag=token.org", "grant issues.owner=people.id"]
+        rules = ["key people=", "grant people.password=token.sub", "grant people if tag=acme", "grant issues.owner=people.id"]
         self.serve_rules(*rules)
         self.commit("CREATE UNIQUE INDEX by_password ON people(password)", *self.read_again("people"))
         self.assert_last_run(rules, "issues", issue(2, owner=1), ["issues/1,1", "issues/1,2"])

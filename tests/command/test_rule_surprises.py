@@ -142,10 +142,10 @@ class WarningTest(Warnings, Explaining, tracker.Sqlite):
 
     def test_explain_names_the_rules_in_between(self):
         self.commit(insert("people", id=1, tag=ANN), issue(1, owner=1))
-        role, owned = "grant notes if members", f"{OWNED} if token.banned=NULL"
+        role, owned = "grant notes if members", f"{OWNED} if token.aal=aal2"
         lines = [ME, owned, EVERYBODY, MEMBERS, BY_TEAM, role, "key people=", "key issues="]
         for claims, expected in [({"sub": ANN}, [[ME, EVERYBODY], [MEMBERS], [MEMBERS]]), ({}, [[EVERYBODY], [], []])]:
-            sections = self.explain(claims, *lines)
+            sections = self.explain({**claims, "aal": "aal2"}, *lines)
             for rule, through in zip([owned, BY_TEAM, role], expected, strict=True):
                 self.assertEqual([line for line in sections[rule] if "through:" in line], [f"through: {line}" for line in through])
 

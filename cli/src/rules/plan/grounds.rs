@@ -11,8 +11,6 @@ pub(super) struct Grounds<'a> {
     pub(super) tests_user: bool,
     /// Whether ordinary users get rows of their own, or of their teams.
     pub(super) is_personal: bool,
-    /// Whether a user needs neither a role nor a certain value in a condition on a claim.
-    pub(super) needs_no_role: bool,
     /// Whether anybody who signs up gets rows.
     pub(super) admits_strangers: bool,
 }
@@ -20,13 +18,19 @@ pub(super) struct Grounds<'a> {
 /// The grounds of each table of a policy.
 pub(super) struct AllGrounds<'a> {
     policy: &'a Policy,
+    /// The conditions of `require`.
+    required: &'a [args::Condition],
     tables: Vec<Grounds<'a>>,
 }
 
 impl<'a> AllGrounds<'a> {
-    pub(super) fn new(policy: &'a Policy) -> Self {
+    pub(super) fn new(policy: &'a Policy, required: &'a [args::Condition]) -> Self {
         let tables = vec![Grounds::default(); policy.tables.len()];
-        let mut all = Self { policy, tables };
+        let mut all = Self {
+            policy,
+            required,
+            tables,
+        };
         // Each rule comes after the rules of the tables that it reads.
         for rule in &policy.rules {
             let own = all.rule(rule);
@@ -36,7 +40,6 @@ impl<'a> AllGrounds<'a> {
             }
             table.tests_user |= own.tests_user;
             table.is_personal |= own.is_personal;
-            table.needs_no_role |= own.needs_no_role;
             table.admits_strangers |= own.admits_strangers;
         }
         all
@@ -48,7 +51,6 @@ impl<'a> AllGrounds<'a> {
 
     pub(super) fn rule(&self, rule: &'a Rule) -> Grounds<'a> {
         let everybody = Grounds {
-            needs_no_role: true,
             admits_strangers: true,
             ..Grounds::default()
         };
@@ -61,29 +63,48 @@ impl<'a> AllGrounds<'a> {
         let source = self.policy.source(rule);
         let inherited = source.map_or(everybody, |source| self.tables[source.table]);
         let has_claims = !rule.claims.is_empty();
-        let needs_no_role = inherited.needs_no_role
-            && rule.roles.is_empty()
-            && rule.token_conditions.iter().all(is_met_by_strangers);
         Grounds {
             // Conditions and roles admit a user to all rows of a rule. Only a comparison narrows them to her own.
             public: inherited.public.filter(|_| !has_claims),
             tests_user: rule.tests_user() || inherited.tests_user,
             is_personal: rule.claims.iter().any(names_user)
-                || (needs_no_role && (has_claims || inherited.is_personal)),
-            needs_no_role,
-            admits_strangers: needs_no_role && !has_claims && inherited.admits_strangers,
+                || (self.needs_no_role(rule) && (has_claims || inherited.is_personal)),
+            admits_strangers: inherited.admits_strangers && !self.excludes_strangers(rule),
         }
+    }
+
+    /// Whether the rule itself keeps strangers out, whoever can read the table that it compares with.
+    pub(super) fn excludes_strangers(&self, rule: &Rule) -> bool {
+        !rule.claims.is_empty() || !self.needs_no_role(rule)
+    }
+
+    fn needs_no_role(&self, rule: &Rule) -> bool {
+        let mut conditions = rule.token_conditions.iter();
+        rule.roles.is_empty() && conditions.all(|condition| self.is_met_by_strangers(condition))
+    }
+
+    /// Whether a new account meets a condition on a claim. Any other condition may mark a role.
+    fn is_met_by_strangers(&self, condition: &args::Condition) -> bool {
+        let is_same = |required: &args::Condition| {
+            required.name == condition.name
+                && required.value == condition.value
+                && required.is_null == condition.is_null
+                && required.is_negated == condition.is_negated
+        };
+        // A new account lacks claims such as `banned`.
+        let is_absent = condition.is_null && !condition.is_negated;
+        // Supabase gives every user the role `authenticated`, and anybody can verify an address.
+        let is_free = matches!(
+            (&*condition.name, &*condition.value),
+            ("role", "authenticated") | ("email_verified", "true")
+        );
+        admits_every_user(condition) || is_absent || is_free || self.required.iter().any(is_same)
     }
 }
 
 /// Whether a condition is `token.sub!=NULL`.
 pub(super) fn admits_every_user(condition: &args::Condition) -> bool {
     condition.name == "sub" && condition.is_null && condition.is_negated
-}
-
-/// A new account has a `sub`, and lacks claims such as `banned`. Any other claim may mark a role.
-fn is_met_by_strangers(condition: &args::Condition) -> bool {
-    admits_every_user(condition) || (condition.is_null && !condition.is_negated)
 }
 
 /// Whether a claim stands for the user, and not for something that users share, such as `token.org`. Only its name tells.

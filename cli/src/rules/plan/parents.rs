@@ -1,11 +1,12 @@
 //! Rules that follow more rules of their parent than their author probably meant.
 //!
-//! A rule that was added to show rows of a parent also hands out their children. That is a leak if the children were
-//! meant for their owners. Each check therefore refuses only a parent that also has a rule for owners, and warns otherwise.
+//! A rule that was added to show rows of a parent also hands out their children. Each check warns if the children
+//! seem meant for their owners. It refuses the rule only if a stranger gets them, because a second rule for managers,
+//! admins or friends looks the same as a mistake.
 
 use std::collections::BTreeSet;
 
-use super::grounds::{AllGrounds, admits_every_user, names_user};
+use super::grounds::{AllGrounds, admits_every_user};
 use super::surprises::{Surprise, with_condition};
 use super::tables::Planner;
 use crate::rules::policy::{Claim, Edge, Rule};
@@ -30,12 +31,14 @@ impl Planner<'_> {
             .min_by_key(|surprise| surprise.if_meant.is_none())
     }
 
-    /// The way to share the children on purpose, if the `wide` rule of the parent leaks them.
-    fn how_to_share(&self, rule: &Rule, wide: &Rule) -> Option<String> {
+    /// The way to share the children on purpose, if strangers get them through the `wide` rule of the parent.
+    fn how_to_share(&self, rule: &Rule, wide: &Rule, grounds: &AllGrounds<'_>) -> Option<String> {
+        if !grounds.rule(wide).admits_strangers || grounds.excludes_strangers(rule) {
+            return None;
+        }
         // A set is never served, so each of its rules was written to grant children.
-        let is_meant = self.policy.tables[wide.table].is_set
-            || rule.tests_user()
-            || (wide.is_public && self.has_public_twin(rule));
+        let is_meant =
+            self.policy.tables[wide.table].is_set || (wide.is_public && self.has_public_twin(rule));
         (!is_meant).then(|| format!("write `{}`", with_condition(rule, "token.sub!=NULL")))
     }
 
@@ -61,11 +64,11 @@ impl Planner<'_> {
         let if_meant = |open: &Rule| {
             // A comparison may choose a few rows, as links to shared pages do.
             let is_leak = has_owners && open.source.is_none();
-            self.how_to_share(rule, open).filter(|_| is_leak)
+            self.how_to_share(rule, open, grounds).filter(|_| is_leak)
         };
         let open = rules
             .iter()
-            .filter(|rule| self.is_unconditional(rule))
+            .filter(|rule| self.is_unconditional(rule, grounds))
             .min_by_key(|open| if_meant(open).is_none())?;
         // Without the comparison, the children of rows that the parent's --where hides would be public too.
         let alternative = if parent.conditions.is_empty() {
@@ -98,21 +101,11 @@ impl Planner<'_> {
                 .iter()
                 .any(|column| column.name == claim.column.name && column.is_unique)
         };
-        // `orgs.id=token.org` also finds one row, but its children belong to all who get that row.
-        let finds_user = |rule: &Rule| {
-            let mut claims = rule.claims.iter().filter(|claim| names_user(claim));
-            claims.any(|claim| is_unique(claim) || claim.column.name == claim.path)
-        };
         let rules = self.policy.rules_for(nth);
         let own = rules
             .iter()
-            .filter(|rule| rule.claims.iter().any(is_unique))
-            .min_by_key(|rule| !finds_user(rule))?;
-        let if_meant = |other: &Rule| {
-            let is_leak =
-                finds_user(own) && !finds_user(other) && grounds.rule(other).needs_no_role;
-            self.how_to_share(rule, other).filter(|_| is_leak)
-        };
+            .find(|rule| rule.claims.iter().any(is_unique))?;
+        let if_meant = |other: &Rule| self.how_to_share(rule, other, grounds);
         let other = rules
             .iter()
             .filter(|rule| *rule != own)
@@ -132,7 +125,7 @@ impl Planner<'_> {
     fn public_parent(&self, rule: &Rule, nth: usize, grounds: &AllGrounds<'_>) -> Option<Surprise> {
         let parent = grounds.table(nth);
         let public = parent.public?;
-        if self.has_public_twin(rule) || rule.tests_user() || !parent.tests_user {
+        if self.has_public_twin(rule) || grounds.excludes_strangers(rule) || !parent.tests_user {
             return None;
         }
         let text = format!(
@@ -142,18 +135,18 @@ impl Planner<'_> {
         );
         // If the public rule is an ancestor's, the parent's own rule is either refused, or shares its rows on purpose.
         let is_leak = parent.is_personal && public.table == nth;
-        let if_meant = self.how_to_share(rule, public).filter(|_| is_leak);
+        let if_meant = self.how_to_share(rule, public, grounds).filter(|_| is_leak);
         Some(Surprise { text, if_meant })
     }
 
-    fn is_unconditional(&self, rule: &Rule) -> bool {
+    fn is_unconditional(&self, rule: &Rule, grounds: &AllGrounds<'_>) -> bool {
         let is_open = |source: &Edge| {
             self.policy
                 .rules_for(source.table)
                 .iter()
-                .any(|rule| self.is_unconditional(rule))
+                .any(|rule| self.is_unconditional(rule, grounds))
         };
-        !rule.tests_user()
+        !grounds.excludes_strangers(rule)
             && rule.row_conditions.is_empty()
             && self.policy.source(rule).is_none_or(is_open)
     }

@@ -60,7 +60,7 @@ impl Findings {
 impl Planner<'_> {
     pub(super) fn find_surprises(&self) -> Findings {
         let mut findings = Findings::default();
-        let grounds = AllGrounds::new(&self.policy);
+        let grounds = AllGrounds::new(&self.policy, &self.keys.rules.requirements);
         for rule in &self.policy.rules {
             findings.add(&rule.label, self.wide_parent(rule, &grounds));
             findings.add(&rule.label, self.partial_key(rule));
