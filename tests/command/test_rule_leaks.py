@@ -217,6 +217,19 @@ class Tenants(Leaks):
         self.serve_rules(*BOARDS, "key cards=", "grant cards.board=boards.id and cards.tenant=boards.tenant")
         self.assertEqual(self.rows("cards", ANN), ["cards/1"])
 
+    def test_a_uuid_without_its_tenant_only_warns(self):
+        self.commit(
+            "CREATE TABLE boards(tenant integer, id uuid, owner integer, tag text, PRIMARY KEY(tenant, id))",
+            "CREATE TABLE cards(id integer PRIMARY KEY, tenant integer, board uuid, tag text, FOREIGN KEY(tenant, board) REFERENCES boards)",
+        )
+        self.install("clock", "boards", "cards")
+        for lines in [
+            [*BOARDS, "grant cards.board=boards.id"],
+            ["grant cards.board=token.board"],
+            ["grant cards.id=token.sub", "grant boards.id=cards.board"],
+        ]:
+            self.assertRegex(self.explain(lines), "warning: .*foreign key")
+
     def test_a_new_index_keeps_the_server_running(self):
         self.commit(insert("people", id=1, password=ANN, tag="acme"), issue(1, owner=1))
         rules = ["key people=", "grant people.password=token.sub", "grant people if tag=acme", "grant issues.owner=people.id"]

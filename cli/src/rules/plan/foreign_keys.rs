@@ -43,6 +43,7 @@ impl Planner<'_> {
         let is_partial_id = |column: &Column, key: &ForeignKey| {
             pair(column, key).is_some_and(|(_, referenced)| referenced.eq_ignore_ascii_case("id"))
                 && !column.foreign_keys.iter().any(|key| key.is_unique_alone)
+                && !is_uuid(column)
         };
         let refuse = |holder: usize, column: &Column, key: &ForeignKey, ignored: Vec<&str>| {
             let tests = Vec::from_iter(ignored.iter().map(|name| format!("{name}!=NULL")));
@@ -180,6 +181,11 @@ impl Planner<'_> {
             .iter()
             .flat_map(|column| column.foreign_keys.iter().map(move |key| (column, key)))
     }
+}
+
+/// Two tenants do not get the same UUID by chance. SQLite has no such type, so only the declared name tells there.
+fn is_uuid(column: &Column) -> bool {
+    column.kind == Kind::Uuid || column.type_name.eq_ignore_ascii_case("uuid")
 }
 
 /// A column of a foreign key, with the column that it references.
