@@ -163,6 +163,11 @@ class AliasTest(Leaks, tracker.Sqlite):
         for condition, required in FOR_ANYBODY:
             self.refused(*FEED, *required, f"grant feed if {condition}")
 
+    def test_the_two_rules_keep_an_existing_key(self):
+        self.commit(issue(1, sharing="public"), issue(2))
+        self.serve_as_meant(*FEED, "key feed=tag", replacing="public feed")
+        self.assertEqual(self.state(None), ["feed/issue,1", "feed/issue,2"])
+
     def test_the_remedy_hides_the_drafts(self):
         self.commit(issue(1, sharing="public"), issue(2))
         for lines in [["public feed", "where feed.sharing=public"], ["public feed if sharing=public"]]:

@@ -114,13 +114,18 @@ impl Planner<'_> {
             ignored.join("`, `"),
             alias.name
         );
+        // Two rules need a key, and a table may have only one.
+        let mut keys = self.keys.key_columns.iter();
+        let key = if keys.any(|flag| self.find(&flag.table) == Some(nth)) {
+            String::new()
+        } else {
+            format!(", with `key {}={}`", alias.name, table.leading.join(","))
+        };
         let if_meant = leak.map(|(rule, _)| {
             format!(
-                "write the two rules `{}` and `{}`, with `key {}={}`",
+                "write the two rules `{}` and `{}`{key}",
                 with_condition(rule, &format!("{column}=NULL")),
                 with_condition(rule, &format!("{column}!=NULL")),
-                alias.name,
-                table.leading.join(",")
             )
         });
         Some(Surprise { text, if_meant })
