@@ -34,8 +34,8 @@
 //!
 //! A [`Change`] owns its key and value. To publish slices, use a [`Draft`]. If your store's commit awaits, use a [`Committer`].
 //!
-//! The modules [`publishing`], [`watching`], [`resuming`], [`errors`] and [`stats`] group the other types by job. You can
-//! also import each of those types from the root, as in `use kvwatch::RecvError`.
+//! The modules [`publishing`], [`watching`], [`resuming`], [`errors`] and [`stats`] group the other types by job. Except for
+//! `CommitError`, you can also import those types from the root, as in `use kvwatch::RecvError`.
 //!
 //! # Falling behind
 //!
