@@ -90,8 +90,15 @@ export class Details {
       if (signal.aborted) {
         return;
       }
-      this.#showsWhole = whole !== undefined;
-      this.#draw(whole ?? this.#entry);
+      try {
+        this.#draw(whole ?? this.#entry);
+        this.#showsWhole = whole !== undefined;
+      } catch (error) {
+        // The previous value must not stay as if it were current.
+        reportError(error);
+        this.#showsWhole = false;
+        this.#draw(this.#entry);
+      }
       await sleep(whole ? PAUSE : RETRY);
       if (whole && wanted === this.#entry && !signal.aborted) {
         this.#loading = null;

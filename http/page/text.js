@@ -75,14 +75,10 @@ export function show(target, bytes) {
     target.textContent = parts[0];
     return;
   }
-  const nodes = parts.map((part, n) => {
-    if (n % 2 === 0) {
-      return part;
-    }
-    const code = document.createElement("span");
-    code.className = "bytes";
-    code.textContent = part;
-    return code;
+  // Binary data can have more parts than a call can have arguments.
+  const nodes = document.createDocumentFragment();
+  parts.forEach((part, n) => {
+    nodes.append(n % 2 ? Object.assign(document.createElement("span"), { className: "bytes", textContent: part }) : part);
   });
-  target.replaceChildren(...nodes);
+  target.replaceChildren(nodes);
 }

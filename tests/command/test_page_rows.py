@@ -4,7 +4,7 @@ import signal
 
 import httpx
 import test_page
-from browser import browser
+from browser import browser, run
 from link import Link
 from processes import LIMIT, CommandTest
 from selenium.webdriver.common.by import By
@@ -141,6 +141,32 @@ class RowsTest(test_page.BrowserTest, CommandTest):
         self.link.mend()
         self.wait(lambda: "x" * 2003 in self.texts(".fields > * > *"))
         self.assertNotIn("only a part", self.text("detail-length"))
+
+    def test_much_binary_data_can_be_shown(self):
+        self.open()
+        script = """
+            const target = document.createElement("div");
+            (await import("/text.js")).show(target, "a\\xff".repeat(150_000));
+            return target.textContent === "a\\\\xff".repeat(150_000);
+        """
+        self.assertTrue(run(script))
+
+    def test_a_failure_leaves_no_old_details(self):
+        self.sql("UPDATE items SET body = ?", "x" * 2003)
+        self.open()
+        self.click("items/1")
+        self.wait(lambda: "x" * 2003 in self.texts(".fields > * > *"))
+        run("""
+            document.getElementById("detail-value").replaceChildren = function (content) {
+              if (content.textContent.includes("y".repeat(2003))) throw new RangeError("too large");
+              Element.prototype.replaceChildren.call(this, content);
+            };
+        """)
+        self.sql("UPDATE items SET body = ?", "y" * 2003)
+        self.wait(lambda: "y" * 40 + "\u2026" in self.texts(".fields > * > *"))
+        self.assertIn("only a part", self.text("detail-length"))
+        self.sql("UPDATE items SET body = ?", "z" * 2003)
+        self.wait(lambda: "z" * 2003 in self.texts(".fields > * > *"))
 
     def test_whole_rows_reveal_nothing_else(self):
         self.sql("INSERT INTO users VALUES(7, ?, 'hash')", "n" * 2003)
