@@ -2,7 +2,7 @@
 
 import { cut, element, show } from "./text.js";
 
-// More would leave each too little space. The details have the others. `COLUMNS` in `columns.rs` is the same number.
+// More would leave each too little space. The details have the others. `GRID` in `columns.rs` has the same number.
 const MOST = 8;
 // The widest column and the widest key, in characters. The first fits a uuid.
 const WIDEST = 36;
@@ -63,8 +63,9 @@ function showCells(target, cells) {
  * Shows all columns of a row, one below the other.
  * @param {HTMLElement} target
  * @param {string} row
+ * @param {[place: number, length: number][]} cuts The columns whose values are cut, and their whole lengths.
  */
-export function showRow(target, row) {
+export function showRow(target, row, cuts) {
   // A relay with `--table` may get values that are no rows.
   if (row.replace(COLUMN, "") !== "}") {
     show(target, row);
@@ -73,6 +74,10 @@ export function showRow(target, row) {
   const list = document.createElement("div");
   list.className = "fields";
   list.append(...columnsOf(row).map(([name, text]) => makeCell(name, text)));
+  for (const [place, length] of cuts) {
+    const textContent = ` (cut: ${length.toLocaleString("en")} bytes as JSON)`;
+    list.children[place]?.lastElementChild?.append(Object.assign(document.createElement("small"), { textContent }));
+  }
   target.replaceChildren(list);
 }
 

@@ -1,4 +1,4 @@
-// The details of the chosen key. The table has only the start of a long value, so they load the whole value.
+// The details of the chosen key. The table has only the start of a long value, so they load up to 64 kB of it.
 
 import { showRow } from "./columns.js";
 import { events } from "./stream.js";
@@ -8,16 +8,27 @@ import { element, show } from "./text.js";
 const PAUSE = 500;
 const RETRY = 3000;
 
-/** @typedef {import("./table.js").Entry} Entry */
+/** @typedef {import("./table.js").Entry & { cuts?: [place: number, length: number][] }} Entry Only a loaded entry has `cuts`. */
 
 /** @param {Entry} entry */
 const isWhole = ({ value, length, omitted }) => omitted === undefined && value.length === length;
+
+/**
+ * Says what is missing of a value. In a row, each column that is cut has its own note.
+ * @param {Entry} entry
+ */
+function missing(entry) {
+  if (isWhole(entry)) {
+    return "";
+  }
+  return entry.cuts ? "; values are cut after 64 kB" : ", of which only a part is loaded yet";
+}
 
 /** @param {number} time */
 const sleep = (time) => new Promise((resolve) => setTimeout(resolve, time));
 
 /**
- * Loads a key with its whole value. Returns `undefined` if the key is gone, or if the server does not send it.
+ * Loads the details of a key. Returns `undefined` if the key is gone, or if the server does not send it.
  * @param {string} key
  * @param {AbortSignal} signal
  * @returns {Promise<Entry | undefined>}
@@ -26,8 +37,8 @@ async function load(key, signal) {
   try {
     for await (const { name, data } of events({ key }, "", signal)) {
       if (name === "value" && data) {
-        const [, value, length, revision, lease] = data;
-        return { value, length, revision, lease, changed: 0 };
+        const [, value, length, revision, lease, cuts = []] = data;
+        return { value, length, revision, lease, cuts, changed: 0 };
       }
     }
   } catch {
@@ -42,9 +53,9 @@ export class Details {
   /** @type {Entry | undefined} What the table has of the key. */
   #entry;
   #hasRows = false;
-  /** @type {AbortController | null} Set while the whole value is being loaded. */
+  /** @type {AbortController | null} Set while the value is being loaded. */
   #loading = null;
-  #showsWhole = false;
+  #showsLoaded = false;
 
   /**
    * Shows a key, or closes the details.
@@ -60,7 +71,7 @@ export class Details {
     if (key !== this.#key || !needsLoad) {
       this.#loading?.abort();
       this.#loading = null;
-      this.#showsWhole = false;
+      this.#showsLoaded = false;
     }
     [this.#key, this.#entry, this.#hasRows] = [key, entry, hasRows];
     element("detail").hidden = key === null;
@@ -68,8 +79,8 @@ export class Details {
       return;
     }
     show(element("detail-key"), key);
-    // A whole value stays, with its own revision, until the next one has arrived. Otherwise it would flicker.
-    if (!this.#showsWhole) {
+    // A loaded value stays, with its own revision, until the next one has arrived. Otherwise it would flicker.
+    if (!this.#showsLoaded) {
       this.#draw(entry);
     }
     if (needsLoad && !this.#loading) {
@@ -79,28 +90,28 @@ export class Details {
   }
 
   /**
-   * Loads the whole value, one request at a time, until it is as new as the table's entry.
+   * Loads the value, one request at a time, until it is as new as the table's entry.
    * @param {string} key
    * @param {AbortSignal} signal
    */
   async #follow(key, signal) {
     while (!signal.aborted) {
       const wanted = this.#entry;
-      const whole = await load(key, signal);
+      const loaded = await load(key, signal);
       if (signal.aborted) {
         return;
       }
       try {
-        this.#draw(whole ?? this.#entry);
-        this.#showsWhole = whole !== undefined;
+        this.#draw(loaded ?? this.#entry);
+        this.#showsLoaded = loaded !== undefined;
       } catch (error) {
         // The previous value must not stay as if it were current.
         reportError(error);
-        this.#showsWhole = false;
+        this.#showsLoaded = false;
         this.#draw(this.#entry);
       }
-      await sleep(whole ? PAUSE : RETRY);
-      if (whole && wanted === this.#entry && !signal.aborted) {
+      await sleep(loaded ? PAUSE : RETRY);
+      if (loaded && wanted === this.#entry && !signal.aborted) {
         this.#loading = null;
         return;
       }
@@ -109,9 +120,8 @@ export class Details {
 
   /** @param {Entry | undefined} entry */
   #draw(entry) {
-    (this.#hasRows ? showRow : show)(element("detail-value"), entry?.value ?? "");
-    const rest = entry && !isWhole(entry) ? ", of which only a part is loaded yet" : "";
-    element("detail-length").textContent = entry ? `${entry.length.toLocaleString("en")} bytes${rest}` : "the key is deleted";
+    (this.#hasRows ? showRow : show)(element("detail-value"), entry?.value ?? "", entry?.cuts ?? []);
+    element("detail-length").textContent = entry ? `${entry.length.toLocaleString("en")} bytes${missing(entry)}` : "the key is deleted";
     element("detail-revision").textContent = `${entry?.revision ?? ""}`;
     element("detail-lease").textContent = entry?.lease || "none";
   }

@@ -296,6 +296,15 @@ class PageTest(BrowserTest):
         self.wait(lambda: self.text("detail-value") == "x" * 2003)
         self.assert_quiet()
 
+    def test_the_details_cut_a_huge_value(self):
+        self.client.put_all([(b"a", b"x" * 300_000)])
+        self.open()
+        self.wait(lambda: self.text("count") == "1 key")
+        self.browser.find_element(By.ID, "table").send_keys(Keys.ARROW_DOWN)
+        self.wait(lambda: len(self.text("detail-value")) > 512)
+        self.assertEqual(len(self.text("detail-value")), 64_000)
+        self.assertEqual(self.text("detail-length"), "300,000 bytes; values are cut after 64 kB")
+
     def test_an_alarm_is_shown_until_it_is_disarmed(self):
         self.open()
         self.wait(lambda: self.text("status") == "live")

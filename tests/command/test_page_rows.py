@@ -168,6 +168,17 @@ class RowsTest(test_page.BrowserTest, CommandTest):
         self.sql("UPDATE items SET body = ?", "z" * 2003)
         self.wait(lambda: "z" * 2003 in self.texts(".fields > * > *"))
 
+    def test_details_cut_a_huge_value(self):
+        for number in range(5, 13):
+            self.sql(f"ALTER TABLE items ADD c{number} DEFAULT 'value {number}'")
+        self.sql("UPDATE items SET body = ?", "a" + "\u00e4" * 500_000)
+        self.open()
+        self.click("items/1")
+        self.wait(lambda: "value 12" in self.texts(".fields > * > *"))
+        body = next(text for text in self.texts(".fields > * > *") if text.startswith("a\u00e4"))
+        self.assertEqual(body[31_999:32_100], "\u00e4\u2026 (cut: 1,000,003 bytes as JSON)")
+        self.assertIn("cut after 64 kB", self.text("detail-length"))
+
     def test_whole_rows_reveal_nothing_else(self):
         self.sql("INSERT INTO users VALUES(7, ?, 'hash')", "n" * 2003)
         (self.directory / "token").write_text("operator")

@@ -86,7 +86,13 @@ impl Store for Served {
         let view = current_state(&origin).await?;
         // The mirror also has keys that are not served.
         let entry = view.entry(key).filter(|_| origin.selector.matches(key));
-        Ok(entry.map(|entry| Row::whole(key, entry.value(), entry.revision(), 0)))
+        Ok(entry.map(|entry| {
+            if origin.has_rows {
+                Row::column_details(key, entry.value(), entry.revision())
+            } else {
+                Row::details(key, entry.value(), entry.revision(), 0)
+            }
+        }))
     }
 
     fn row(&self, event: EventRef<'_>) -> Option<Row> {

@@ -1,4 +1,4 @@
-//! Shortens a row of a table for the page's grid, value by value, so that a long value hides no later column.
+//! Shortens a row of a table for the page, value by value, so that a long value hides no later column.
 
 use std::fmt;
 
@@ -7,14 +7,29 @@ use serde::de::{IgnoredAny, MapAccess, Visitor};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-/// The columns that the grid shows. `MOST` in `columns.js` is the same number.
-const COLUMNS: usize = 8;
+/// How much of a row stays.
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    columns: usize,
+    /// The most bytes of a value.
+    pub(super) bytes: usize,
+    /// The most characters that stay of a value whose JSON has more than `bytes`.
+    characters: usize,
+}
 
-/// The most bytes of a value's JSON that stay whole.
-const WHOLE_BYTES: usize = 160;
+/// For the grid. `MOST` in `columns.js` is the same number of columns, and the characters fill the widest column.
+pub(super) const GRID: Limits = Limits {
+    columns: 8,
+    bytes: 160,
+    characters: 40,
+};
 
-/// The characters that stay of a longer value. They fill the widest column, and take at most [`WHOLE_BYTES`] in UTF-8.
-const CHARACTERS: usize = 40;
+/// For the details of one key. Megabytes of text would freeze the browser's tab. `details.js` names the size.
+pub(super) const DETAILS: Limits = Limits {
+    columns: usize::MAX,
+    bytes: 64_000,
+    characters: usize::MAX,
+};
 
 /// The start of a row.
 #[derive(Debug, PartialEq, Eq)]
@@ -23,17 +38,17 @@ pub(super) struct Shortened {
     pub(super) json: String,
     /// The number of further columns.
     pub(super) omitted: usize,
+    /// The place of each column whose value is cut, and the bytes of its whole JSON.
+    pub(super) cuts: Vec<(usize, usize)>,
 }
 
 /// Returns `None` if the value is no JSON object.
-pub(super) fn shorten(row: &[u8]) -> Option<Shortened> {
+pub(super) fn shorten(row: &[u8], limits: Limits) -> Option<Shortened> {
     let mut parser = serde_json::Deserializer::from_slice(row);
-    parser.deserialize_map(FirstColumns).ok()
+    parser.deserialize_map(limits).ok()
 }
 
-struct FirstColumns;
-
-impl<'de> Visitor<'de> for FirstColumns {
+impl<'de> Visitor<'de> for Limits {
     type Value = Shortened;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -41,33 +56,40 @@ impl<'de> Visitor<'de> for FirstColumns {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut row: A) -> Result<Shortened, A::Error> {
-        let (mut columns, mut omitted) = (Vec::new(), 0);
+        let (mut columns, mut omitted, mut cuts) = (Vec::new(), 0, Vec::new());
         while let Some(name) = row.next_key::<&RawValue>()? {
-            if columns.len() < COLUMNS {
-                let value: &RawValue = row.next_value()?;
-                columns.push(format!("{name}:{}", shorten_value(value.get())));
+            if columns.len() < self.columns {
+                let value = row.next_value::<&RawValue>()?.get();
+                let start = cut(value, self);
+                if start.is_some() {
+                    cuts.push((columns.len(), value.len()));
+                }
+                columns.push(format!("{name}:{}", start.as_deref().unwrap_or(value)));
             } else {
                 row.next_value::<IgnoredAny>()?;
                 omitted += 1;
             }
         }
         let json = format!("{{{}}}", columns.join(","));
-        Ok(Shortened { json, omitted })
+        Ok(Shortened {
+            json,
+            omitted,
+            cuts,
+        })
     }
 }
 
-fn shorten_value(json: &str) -> String {
-    if json.len() <= WHOLE_BYTES {
-        return json.to_owned();
+/// Returns the start of a value as a JSON string, or `None` if the value stays whole.
+fn cut(json: &str, limits: Limits) -> Option<String> {
+    if json.len() <= limits.bytes {
+        return None;
     }
-    // A blob is an object, which the grid shows as its JSON.
+    // A blob is an object, which the page shows as its JSON.
     let text = serde_json::from_str::<String>(json).ok();
-    let mut characters = text.as_deref().unwrap_or(json).chars();
-    let mut start: String = characters.by_ref().take(CHARACTERS).collect();
-    if characters.next().is_some() {
-        start.push('…');
-    }
-    Value::from(start).to_string()
+    let text = text.as_deref().unwrap_or(json);
+    let start = &text[..text.floor_char_boundary(limits.bytes)];
+    let start: String = start.chars().take(limits.characters).collect();
+    (start.len() < text.len()).then(|| Value::from(start + "…").to_string())
 }
 
 #[cfg(test)]
@@ -77,7 +99,7 @@ mod tests {
     #[test]
     fn long_values_hide_no_later_column() {
         let row = |body: String| format!(r#"{{"id":9007199254740993,"body":"{body}","a":null}}"#);
-        let shortened = shorten(row(r"ä\n".repeat(500)).as_bytes()).unwrap();
+        let shortened = shorten(row(r"ä\n".repeat(500)).as_bytes(), GRID).unwrap();
         assert_eq!(shortened.json, row(r"ä\n".repeat(20) + "…"));
         assert_eq!(shortened.omitted, 0);
     }
@@ -85,11 +107,8 @@ mod tests {
     #[test]
     fn counts_the_columns_after_the_eighth() {
         let row = |count| format!("{{{}}}", vec![r#""a":1"#; count].join(","));
-        let (json, omitted) = (row(8), 4);
-        assert_eq!(
-            shorten(row(12).as_bytes()),
-            Some(Shortened { json, omitted })
-        );
-        assert_eq!(shorten(b"no row"), None);
+        let shortened = shorten(row(12).as_bytes(), GRID).unwrap();
+        assert_eq!((shortened.json, shortened.omitted), (row(8), 4));
+        assert_eq!(shorten(b"no row", GRID), None);
     }
 }

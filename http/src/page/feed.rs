@@ -7,7 +7,7 @@
 //! | `ready` | whether keys are left out | the state's |
 //! | `changes` | a part of the changed keys, in their newest state | in the last part, that of the last change |
 //! | `report` | what the [monitor](super::monitor) counts, and sometimes `total`, the new number of all keys | |
-//! | `value` | for a request with `key`, the only event: that key with its whole value, or `null` | |
+//! | `value` | for a request with `key`, the only event: the [details](Row::details) of that key, or `null` | |
 //! | `refused` | why nothing comes | |
 //!
 //! An id is a [`Bookmark`]. A browser that comes back with it gets the changes since. If the store no longer
@@ -79,7 +79,7 @@ impl<S: Store> Feed<'_, S> {
         }
     }
 
-    /// Sends the whole value of the key that equals the prefix.
+    /// Sends the details of the key that equals the prefix.
     pub(super) async fn send_value(self) {
         let _ended = match self.store.get(&self.prefix).await.map_err(End::from) {
             Ok(row) => self.send("value", None, &row).await,

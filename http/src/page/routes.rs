@@ -137,7 +137,7 @@ fn refuse(refusal: Refusal) -> Response {
 struct Wanted {
     #[serde(default)]
     prefix: String,
-    /// Asks for one whole value, in place of the keys of a prefix. It has a character for each byte.
+    /// Asks for the details of one key, in place of the keys of a prefix. It has a character for each byte.
     key: Option<String>,
 }
 
@@ -159,7 +159,7 @@ async fn events<S: Store>(
     let Some(shared) = shared.upgrade() else {
         return refuse(Refusal::Closed("the server stops".to_owned()));
     };
-    // A whole value passes the same checks as a stream that has its key as the prefix.
+    // The details pass the same checks as a stream that has their key as the prefix.
     let wants_value = wanted.key.is_some();
     let prefix = match wanted.key.as_deref().map(rows::bytes) {
         None => Bytes::from(wanted.prefix),

@@ -5,7 +5,7 @@
 
 use serde::Serialize;
 
-use super::columns::shorten;
+use super::columns::{DETAILS, GRID, shorten};
 
 /// The bytes of a value that the page gets for its grid.
 const VALUE_BYTES: usize = 512;
@@ -20,6 +20,9 @@ pub enum Row {
     /// Like `Exists`, for a long row of a table: the start of each of its first columns, and at the end the number
     /// of further columns.
     Shortened(String, String, usize, u64, String, usize),
+    /// Like `Exists`, for the details of a long row: all columns, and at the end the place and the whole length of
+    /// each column whose value is cut.
+    Cut(String, String, usize, u64, String, Vec<(usize, usize)>),
     /// The key alone.
     Deleted([String; 1]),
 }
@@ -37,12 +40,12 @@ impl Row {
         )
     }
 
-    /// Like [`put`](Self::put), with all of the value.
+    /// Like [`put`](Self::put), with as much of the value as the details show.
     #[must_use]
-    pub fn whole(key: &[u8], value: &[u8], revision: u64, lease: i64) -> Self {
+    pub fn details(key: &[u8], value: &[u8], revision: u64, lease: i64) -> Self {
         Self::Exists(
             text(key),
-            text(value),
+            text(first_bytes(value, DETAILS.bytes)),
             value.len(),
             revision,
             lease_id(lease),
@@ -53,7 +56,7 @@ impl Row {
     #[must_use]
     pub fn columns(key: &[u8], row: &[u8], revision: u64) -> Self {
         if row.len() > VALUE_BYTES
-            && let Some(start) = shorten(row)
+            && let Some(start) = shorten(row, GRID)
         {
             let json = text(start.json.as_bytes());
             return Self::Shortened(
@@ -66,6 +69,25 @@ impl Row {
             );
         }
         Self::put(key, row, revision, 0)
+    }
+
+    /// Like [`details`](Self::details), for a row of a table.
+    #[must_use]
+    pub fn column_details(key: &[u8], row: &[u8], revision: u64) -> Self {
+        if row.len() > DETAILS.bytes
+            && let Some(start) = shorten(row, DETAILS)
+        {
+            let json = text(start.json.as_bytes());
+            return Self::Cut(
+                text(key),
+                json,
+                row.len(),
+                revision,
+                String::new(),
+                start.cuts,
+            );
+        }
+        Self::details(key, row, revision, 0)
     }
 
     /// A key that was deleted.
@@ -93,14 +115,19 @@ pub(super) fn text(bytes: &[u8]) -> String {
     bytes.iter().copied().map(char::from).collect()
 }
 
-/// The first bytes of a value, without a part of a character at their end.
+/// The start of a value for the grid.
 pub(super) fn begin(value: &[u8]) -> &[u8] {
-    if value.len() <= VALUE_BYTES {
+    first_bytes(value, VALUE_BYTES)
+}
+
+/// The first bytes of a value, without a part of a character at their end.
+fn first_bytes(value: &[u8], most: usize) -> &[u8] {
+    if value.len() <= most {
         return value;
     }
     let is_start = |end: &usize| value[*end] & 0b1100_0000 != 0b1000_0000;
-    let end = (VALUE_BYTES - 3..=VALUE_BYTES).rev().find(is_start);
-    &value[..end.unwrap_or(VALUE_BYTES)]
+    let end = (most - 3..=most).rev().find(is_start);
+    &value[..end.unwrap_or(most)]
 }
 
 #[cfg(test)]

@@ -45,7 +45,7 @@ pub trait Store: Send + Sync + 'static {
         cursor: Self::Cursor,
     ) -> impl Future<Output = Result<Option<Part<Self::Cursor>>, Refusal>> + Send;
 
-    /// Reads a key with its [whole](Row::whole) value. Returns `None` if [`begin`](Self::begin) would not list the key.
+    /// Reads a key for the [details](Row::details). Returns `None` if [`begin`](Self::begin) would not list the key.
     fn get(&self, key: &Bytes) -> impl Future<Output = Result<Option<Row>, Refusal>> + Send;
 
     /// Converts an event. Returns `None` if the page must not show its key.

@@ -93,7 +93,7 @@ impl page::Store for Shown {
             let mut found = None;
             view.scan(&key, view.revision(), &mut |kv| {
                 let revision = kv.mod_revision.cast_unsigned();
-                found = Some(Row::whole(&kv.key, &kv.value, revision, kv.lease));
+                found = Some(Row::details(&kv.key, &kv.value, revision, kv.lease));
                 ControlFlow::Break(())
             })?;
             Ok(found)
