@@ -11,8 +11,11 @@ import { element } from "./text.js";
 
 // The wait before a failed or refused stream is requested again, in milliseconds.
 const RETRY = 3000;
-// The server reports each second. After this time without a report, the keys may be old.
+// The server reports each second. After this time without a report, or if a report is this late, the keys may be old.
 const OVERDUE = 5000;
+// If reports stay late for this long, the page connects again. After a suspend, the two clocks may differ for good, and
+// only a new stream tells that from a backlog.
+const LATE = 10_000;
 // The wait for the next letter of a prefix.
 const TYPING = 200;
 // The most tables in the hint for a search without a table.
@@ -26,6 +29,8 @@ let shownPrefix = "";
 let connection = new AbortController();
 let retry = 0;
 let overdue = 0;
+// Since when all reports of this stream have been late.
+let lateSince = Infinity;
 // The id of the last event that the table has. It is empty if all keys must come again.
 let lastId = "";
 /** @type {import("./table.js").Put[]} The keys that have arrived of a new state. */
@@ -60,15 +65,18 @@ function complain(reason) {
 }
 
 /**
- * Only a report makes the page live, and only if the store works.
+ * Only a report makes the page live, and only if it is in time and the store works.
  * @param {{ problems: string[], age: number | null }} report
+ * @param {number} delay The report's time on its way, in milliseconds.
  */
-function sayReported({ problems, age }) {
+function sayReported({ problems, age }, delay) {
   clearTimeout(overdue);
   overdue = setTimeout(() => sayLost("not live"), OVERDUE);
-  element("age").textContent = age === null ? "" : `age ${age.toFixed(1)} s`;
+  element("age").textContent = age === null ? "" : `age ${(age + delay / 1000).toFixed(1)} s`;
   complain(problems.join("\n"));
-  if (problems.length === 0) {
+  if (delay > OVERDUE) {
+    say("lost", "not live");
+  } else if (problems.length === 0) {
     say("live", "live");
   } else {
     say("lost", "unhealthy");
@@ -139,7 +147,7 @@ function link(start, textContent = start) {
 /** @param {string} start The prefix of a table, or empty for all of them. */
 const linkToTable = (start) => link(start, decodeURIComponent(start.slice(0, -1)) || "all tables");
 
-/** @type {Record<string, ((data: any) => void) | undefined>} */
+/** @type {Record<string, ((data: any, delay: number) => void) | undefined>} */
 const handlers = {
   begin(start) {
     arriving = [];
@@ -167,9 +175,13 @@ const handlers = {
       reload();
     }
   },
-  report(data) {
-    sayReported(data);
+  report(data, delay) {
+    sayReported(data, delay);
     report(data);
+    lateSince = delay > OVERDUE ? Math.min(lateSince, performance.now()) : Infinity;
+    if (performance.now() - lateSince > LATE) {
+      connect();
+    }
     if (last !== null && data.total !== undefined) {
       total = data.total;
       count();
@@ -190,9 +202,10 @@ async function connect() {
   }
   connection = new AbortController();
   const { signal } = connection;
+  lateSince = Infinity;
   let status = "reconnecting";
   try {
-    for await (const { name, id, data } of events({ prefix: shownPrefix }, lastId, signal)) {
+    for await (const { name, id, data, delay } of events({ prefix: shownPrefix }, lastId, signal)) {
       if (name === "refused") {
         complain(data);
         status = "refused";
@@ -200,7 +213,7 @@ async function connect() {
         break;
       }
       lastId = id ?? lastId;
-      handlers[name]?.(data);
+      handlers[name]?.(data, delay);
     }
   } catch (error) {
     if (error instanceof DOMException && error.name === "TimeoutError") {

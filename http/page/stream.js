@@ -2,8 +2,13 @@
 
 // After this time without a byte, the connection counts as dead, in milliseconds. The server sends comments while it is busy.
 const SILENCE = 10_000;
+// How much the server's clock may fall behind between two reports, in milliseconds.
+const DRIFT = 0.2;
 
-/** @typedef {{ name: string, id: string | undefined, data: any }} Message */
+/**
+ * `delay` is how much longer a report was on its way than the quickest part of its stream, in milliseconds.
+ * @typedef {{ name: string, id: string | undefined, data: any, delay: number }} Message
+ */
 
 /**
  * Yields the events of one request to `events`, until the server ends the response or `signal` aborts it.
@@ -35,15 +40,25 @@ export async function* events(query, lastId, signal) {
     }
     const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
     let unread = "";
+    // The start of the stream on this clock. No backlog can delay the headers, unlike the first report.
+    let began = performance.now();
     for (let chunk = await inTime(reader.read()); !chunk.done; chunk = await inTime(reader.read())) {
       const blocks = (unread + chunk.value).split("\n\n");
       unread = blocks.pop() ?? "";
       for (const block of blocks) {
         signal.throwIfAborted();
-        const [name, id, data] = ["event", "id", "data"].map((name) => field(block, name));
-        if (name && data) {
-          yield { name, id, data: JSON.parse(data) };
+        const [name, id, json] = ["event", "id", "data"].map((name) => field(block, name));
+        if (!name || !json) {
+          continue;
         }
+        const data = JSON.parse(json);
+        let delay = 0;
+        if (name === "report") {
+          const offset = performance.now() - data.elapsed * 1000;
+          began = Math.min(began + DRIFT, offset);
+          delay = offset - began;
+        }
+        yield { name, id, data, delay };
       }
     }
   } finally {

@@ -64,6 +64,26 @@ class RowsTest(test_page.BrowserTest, CommandTest):
         self.link.flowing.set()
         self.wait(lambda: self.text("status") == "live" and "settings/font" in self.texts(KEYS))
 
+    def age(self):
+        return float(self.text("age").removeprefix("age ").removesuffix(" s") or 0)
+
+    def test_late_reports_are_not_live(self):
+        self.open()
+        # In one step, the link would look silent.
+        self.link.delay = 3
+        self.wait(lambda: self.age() > 2.5)
+        self.link.delay = 6.5
+        self.wait(lambda: self.age() > 5 and self.text("status") == "not live")
+        self.link.delay = 0
+        self.wait(lambda: self.text("status") == "live")
+
+    def test_the_page_recovers_from_a_suspend(self):
+        self.open()
+        # Only the browser's clock has counted the hour.
+        run("const now = performance.now.bind(performance); performance.now = () => now() + 3_600_000;")
+        self.wait(lambda: self.text("status") == "not live")
+        self.wait(lambda: self.text("status") == "live")
+
     def test_another_table_closes_the_details(self):
         self.open()
         self.click("items/1")

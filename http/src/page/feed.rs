@@ -6,7 +6,7 @@
 //! | `keys` | a part of the keys, in order | |
 //! | `ready` | whether keys are left out | the state's |
 //! | `changes` | a part of the changed keys, in their newest state | in the last part, that of the last change |
-//! | `report` | what the [monitor](super::monitor) counts, and sometimes `total`, the new number of all keys | |
+//! | `report` | what the [monitor](super::monitor) counts, `elapsed`, the seconds since the stream began, and sometimes `total`, the new number of all keys | |
 //! | `value` | for a request with `key`, the only event: the [details](Row::details) of that key, or `null` | |
 //! | `refused` | why nothing comes | |
 //!
@@ -51,6 +51,8 @@ pub(super) struct Feed<'a, S: Store> {
     pub(super) monitor: &'a Monitor,
     pub(super) prefix: Bytes,
     pub(super) viewer: S::Viewer,
+    /// The start of the response. The browser compares its clock with the time since, to see how late reports arrive.
+    pub(super) began: Instant,
     pub(super) messages: Sender<Result<Event, Infallible>>,
 }
 
@@ -189,6 +191,7 @@ impl<S: Store> Feed<'_, S> {
                     self.store.check(&self.viewer).await?;
                     let mut report = report.to_json(&visible);
                     let now = Instant::now();
+                    report["elapsed"] = (now - self.began).as_secs_f64().into();
                     if is_cut && has_changed && next_count <= now {
                         let total = self.store.begin(&self.prefix).await?.count;
                         report["total"] = total.into();

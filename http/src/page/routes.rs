@@ -15,6 +15,7 @@ use bytes::Bytes;
 use kvwatch::Bookmark;
 use serde::Deserialize;
 use tokio::sync::{Semaphore, watch};
+use tokio::time::Instant;
 
 use super::feed::Feed;
 use super::labels::Labels;
@@ -189,6 +190,7 @@ async fn events<S: Store>(
             monitor: &shared.monitor,
             prefix,
             viewer,
+            began: Instant::now(),
             messages,
         };
         let sending = async {
