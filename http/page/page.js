@@ -218,6 +218,11 @@ async function connect() {
   } catch (error) {
     if (error instanceof DOMException && error.name === "TimeoutError") {
       status = "not live";
+    } else if (error instanceof DOMException && error.name === "NotAllowedError") {
+      // The server would count each retry as a guess of the password.
+      complain(error.message);
+      sayLost("refused");
+      return;
     }
   }
   if (!signal.aborted) {

@@ -12,7 +12,7 @@ const DRIFT = 0.2;
 
 /**
  * Yields the events of one request to `events`, until the server ends the response or `signal` aborts it.
- * Throws if the connection fails, and a `TimeoutError` if it is silent.
+ * Throws if the connection fails: a `TimeoutError` if it is silent, and a `NotAllowedError` if the login is refused.
  * @param {Record<string, string>} query
  * @param {string} lastId The id after which to resume, or empty.
  * @param {AbortSignal} signal
@@ -35,6 +35,9 @@ export async function* events(query, lastId, signal) {
       headers.set("last-event-id", lastId);
     }
     const response = await inTime(fetch(url, { headers, signal: request.signal }));
+    if (response.status === 401) {
+      throw new DOMException("the login was refused: load the page again", "NotAllowedError");
+    }
     if (!response.ok || !response.body) {
       throw new Error(`status ${response.status}`);
     }

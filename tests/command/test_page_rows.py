@@ -84,6 +84,23 @@ class RowsTest(test_page.BrowserTest, CommandTest):
         self.wait(lambda: self.text("status") == "not live")
         self.wait(lambda: self.text("status") == "live")
 
+    def test_a_refused_login_is_explained(self):
+        for token in ["old", "new"]:
+            (self.directory / token).write_text(token)
+        old, new = (self.serve(self.file, "--table", "items", "--token-file", self.directory / token) for token in ["old", "new"])
+        link = Link(old.url.removeprefix("http://"))
+        self.addCleanup(link.stop)
+        self.browser.get(f"http://any:old@{link.address}/")
+        self.wait(lambda: self.text("status") == "live")
+        link.cut()
+        link.target = ("127.0.0.1", httpx.URL(new.url).port)
+        link.mend()
+        self.wait(lambda: self.text("status") == "refused")
+        self.assertEqual(self.text("problem"), "the login was refused: load the page again")
+        self.browser.get("about:blank")
+        self.browser.get(f"http://any:new@{link.address}/")
+        self.wait(lambda: self.text("status") == "live")
+
     def test_another_table_closes_the_details(self):
         self.open()
         self.click("items/1")

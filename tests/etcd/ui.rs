@@ -229,7 +229,8 @@ fn the_page_asks_for_the_login_of_the_store() {
     for path in ["/", "/events"] {
         let (status, head, _) = page.read(path, &[]);
         assert_eq!(status, 401, "{path}");
-        assert!(head.contains("www-authenticate: basic"), "{head}");
+        let has_challenge = head.contains("www-authenticate: basic");
+        assert_eq!(has_challenge, path == "/", "{head}");
         let wrong = format!("Authorization: Basic {wrong}");
         assert_eq!(page.read(path, &[&wrong]).0, 401, "{path}");
     }

@@ -172,7 +172,9 @@ async fn events<S: Store>(
     let viewer = match shared.store.admit(&headers, &prefix).await {
         Ok(viewer) => viewer,
         Err(Refusal::Denied(reason) | Refusal::Closed(reason)) => return refused_stream(&reason),
-        Err(refusal) => return refuse(refusal),
+        // With a challenge, the browser would hold each of the page's requests behind its login dialog. It needs none,
+        // because it repeats the login with which it got the page.
+        Err(Refusal::LogIn) => return StatusCode::UNAUTHORIZED.into_response(),
     };
     let Ok(permit) = Arc::clone(&shared.pages).try_acquire_owned() else {
         return refused_stream("too many of these pages are open: close one");
