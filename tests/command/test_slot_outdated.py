@@ -26,6 +26,13 @@ class OutdatedTest(ReloadTest):
         self.load("events")
         self.drain()
 
+    def erase_columns(self):
+        """Leaves the record as an earlier release writes it."""
+        record = self.record()
+        for structure in record["structures"].values():
+            del structure["copied"]
+        self.execute(f"COMMENT ON PUBLICATION slot_mail_kvwatch IS $${json.dumps(record)}$$")
+
     def assert_passes(self, *flags):
         """Asks `status` both before and after a consumer has seen the migration."""
         self.probe()
@@ -120,8 +127,135 @@ class WrongCopyTest(Probed, OutdatedTest):
         self.drain(url=self.reader, status=1)
         self.probe(url=self.reader, status=1)
 
+    def test_new_column_migrated_within_the_backlog_fails(self):
+        self.execute("CREATE TYPE mood AS ENUM('ok')")
+        for column, value, migration in [
+            ("a text", "x", "ALTER TABLE events DROP a, ADD a text"),
+            ("b mood", "ok", "ALTER TYPE mood RENAME VALUE 'ok' TO 'fine'"),
+            ("c timestamp", "2020-01-01", "SET timezone = 'UTC'; ALTER TABLE events ALTER c TYPE timestamptz"),
+            ("d text", "x", "ALTER TABLE events RENAME d TO e; ALTER TABLE events ADD d text"),
+        ]:
+            self.reload()
+            with self.subTest(migration):
+                self.execute(f"ALTER TABLE events ADD {column}; UPDATE events SET {column[0]} = '{value}'")
+                self.execute(migration)
+                self.drain(status=1)
+                self.assert_fails()
+
+    def test_consumer_that_cannot_record_keeps_its_finding(self):
+        self.execute("GRANT SELECT ON events TO reader")
+        self.flags = [self.reader, "--slot=mail"]
+        self.listen()
+        self.expect_idle()
+        self.execute("ALTER TABLE events ADD note text")
+        end = self.execute("UPDATE events SET note = 'x' RETURNING pg_current_wal_insert_lsn()")
+        eventually(lambda: self.slot(f"confirmed_flush_lsn > '{end}'"))
+        self.execute("ALTER TABLE events RENAME note TO remark")
+        self.expect("503 stale")
+        self.execute("SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = 'reader'")
+        end = self.execute("INSERT INTO events VALUES(11) RETURNING pg_current_wal_insert_lsn()")
+        eventually(lambda: self.slot(f"confirmed_flush_lsn > '{end}'"))
+        self.expect("503 stale")
+
+    def test_restart_forgets_no_dropped_column(self):
+        self.execute("GRANT SELECT ON events TO reader; ALTER TABLE events ADD note text; UPDATE events SET note = 'x'")
+        self.drain(url=self.reader)
+        self.execute("ALTER TABLE events DROP note")
+        self.drain(url=self.reader, status=1)
+
+    def test_narrow_grants_of_a_monitor_hide_nothing(self):
+        self.execute("GRANT SELECT(id) ON events TO monitor; ALTER TABLE events ADD lang text DEFAULT 'en'")
+        self.assert_fails()
+        self.probe(status=1, url=self.monitor)
+
+    def test_hidden_values_fail_once_they_are_chosen(self):
+        self.load("events")
+        self.drain(CHOICE)
+        self.drain(f"{CHOICE},ssn", status=1)
+        self.probe(status=1)
+
+    def test_hidden_values_fail_once_they_are_granted(self):
+        self.load("events")
+        self.drain(url=self.reader)
+        self.execute("GRANT SELECT(ssn) ON events TO reader")
+        self.drain(url=self.reader, status=1)
+
+    def test_locked_record_loses_no_finding(self):
+        self.execute("ALTER TABLE events ADD note text; UPDATE events SET note = 'x'; ALTER TABLE events RENAME note TO remark")
+        with psycopg.connect(self.url) as install:
+            install.execute("SELECT pg_advisory_xact_lock(hashtextextended('slot_mail_kvwatch', 0))")
+            self.assertEqual(len(self.drain(status=1)), 10)
+        self.drain(status=1)
+        self.assert_fails()
+
+    def test_change_that_erases_a_loaded_default_fails(self):
+        self.load("events")
+        self.execute("UPDATE events SET body = 'x'; ALTER TABLE events ADD lang text DEFAULT 'en'")
+        self.assertNotIn("lang", self.drain(status=1)[-1]["row"])
+        self.assert_fails()
+
+    def test_default_since_an_earlier_record_fails(self):
+        self.erase_columns()
+        self.execute("ALTER TABLE events ADD lang text DEFAULT 'en'")
+        self.drain(status=1)
+        self.assert_fails()
+
 
 class CorrectCopyTest(OutdatedTest):
+    def test_upgrade_only_warns_of_harmless_columns(self):
+        for migration, flags in [("ADD note text", []), ("ADD secret text DEFAULT 'x'", [CHOICE]), ("DROP ssn", [CHOICE])]:
+            self.erase_columns()
+            self.execute(f"ALTER TABLE events {migration}")
+            self.assertIn("--load public.events", self.probe())
+            self.drain(*flags)
+            self.assertIn("--load public.events", self.messages)
+            self.assertIn("--load public.events", self.probe())
+
+    def test_default_before_the_first_page_passes(self):
+        for nth, order in enumerate([self.order_load, self.load]):
+            order("events")
+            self.execute(f"ALTER TABLE events ADD c{nth} integer DEFAULT 1; INSERT INTO events VALUES(11 + {nth})")
+            self.drain()
+            self.assertEqual(self.messages, "")
+            self.assert_passes()
+
+    def test_order_keeps_the_choice(self):
+        self.execute("ALTER TABLE events ADD token text")
+        self.drain(CHOICE)
+        for column, order in [("ssn", self.order_load), ("token", self.load)]:
+            order("events")
+            self.execute(f"ALTER TABLE events DROP {column}")
+            self.assert_passes(CHOICE)
+
+    def test_wider_choice_with_a_load_passes(self):
+        self.drain(CHOICE)
+        self.load("events")
+        self.assert_passes()
+
+    def test_varchar_becomes_text_without_a_load(self):
+        self.execute("ALTER TABLE events ADD name varchar(20)")
+        self.reload()
+        self.execute("UPDATE events SET name = 'x'; ALTER TABLE events ALTER name TYPE text")
+        self.assert_passes()
+
+    def test_locked_search_is_repeated(self):
+        self.execute("ALTER TABLE events ADD note text")
+        self.execute("VACUUM FULL events")
+        with psycopg.connect(self.url) as migration:
+            migration.execute("LOCK events")
+            run = self.consume("cat")
+            run.says('column "note"')
+        eventually(lambda: "lack" not in json.dumps(self.record()) and "note" in json.dumps(self.record()))
+        self.probe()
+
+    def test_deadlock_does_not_end_recording(self):
+        self.execute("""CREATE SEQUENCE attempts; CREATE FUNCTION fail_once() RETURNS event_trigger LANGUAGE plpgsql
+                AS 'BEGIN IF nextval(''public.attempts'') = 1 THEN RAISE deadlock_detected; END IF; END';
+            CREATE EVENT TRIGGER fail_once ON ddl_command_start WHEN TAG IN ('COMMENT') EXECUTE FUNCTION fail_once();
+            ALTER TABLE events ADD remark text""")
+        self.consume("cat")
+        eventually(lambda: "remark" in json.dumps(self.record()))
+
     def test_first_value_of_a_nullable_column_passes(self):
         self.execute("ALTER TABLE events ADD note text")
         self.assert_passes()
@@ -153,6 +287,8 @@ class CorrectCopyTest(OutdatedTest):
             self.assert_passes(CHOICE)
 
     def test_columns_without_a_grant_pass(self):
+        self.load("events")
+        self.drain(url=self.reader)
         for migration in ["ADD secret text DEFAULT 'x'", "DROP ssn"]:
             self.execute(f"ALTER TABLE events {migration}")
             self.assertEqual((self.drain(url=self.reader), self.messages), ([], ""))
@@ -178,10 +314,7 @@ class CorrectCopyTest(OutdatedTest):
             self.probe()
 
     def test_consumer_completes_an_earlier_record(self):
-        record = self.record()
-        for structure in record["structures"].values():
-            del structure["copied"]
-        self.execute(f"COMMENT ON PUBLICATION slot_mail_kvwatch IS $${json.dumps(record)}$$")
+        self.erase_columns()
         self.assert_passes()
         self.execute("ALTER TABLE events ADD note text; UPDATE events SET note = 'x'")
         self.assert_passes()

@@ -17,8 +17,8 @@ class RenamedTest(SlotTest):
         super().setUp()
         self.execute("ALTER TABLE events ADD secret text; INSERT INTO events VALUES(1, 'ada', 'hidden')")
 
-    def rows(self, *flags):
-        return [(line["key"], line["row"]) for line in self.drain(*flags) if "row" in line]
+    def rows(self, *flags, status=0):
+        return [(line["key"], line["row"]) for line in self.drain(*flags, status=status) if "row" in line]
 
     def test_load_hides_the_old_tables_columns(self):
         self.order_load("events")
@@ -29,7 +29,8 @@ class RenamedTest(SlotTest):
         self.assertRegex(self.refusal(COLUMNS), "old.*installed as events.*its own --columns")
         self.assertEqual(self.rows(COLUMNS, "--columns=old=body"), [old, old, ("events/2", {"id": 2, "body": "bob"})])
         self.execute(WRITE)
-        self.assertEqual(self.rows(COLUMNS, "--columns=old=secret"), [("old/1", {"id": 1, "secret": "hidden"})])
+        # The loaded rows lack the column that is now shown.
+        self.assertEqual(self.rows(COLUMNS, "--columns=old=secret", status=1), [("old/1", {"id": 1, "secret": "hidden"})])
 
     def test_backlog_uses_each_tables_own_list(self):
         self.install()

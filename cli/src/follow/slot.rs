@@ -38,6 +38,8 @@ pub(crate) struct SlotSource<'a> {
     is_once: bool,
     /// Kept after a change that cannot be passed, because it then streams again only once that can.
     slot: Option<Slot>,
+    /// The last value of `slot`, which may know of a needed load.
+    earlier: Option<Slot>,
     has_connected: bool,
     /// The failures since the last connection that has lasted.
     failures: u32,
@@ -89,6 +91,7 @@ impl<'a> SlotSource<'a> {
             page_rows: None,
             is_once,
             slot: None,
+            earlier: None,
             has_connected: false,
             failures: 0,
             connected_at: Instant::now(),
@@ -165,7 +168,7 @@ impl<'a> SlotSource<'a> {
             return Err(explain(error));
         }
         if !matches!(error, PostgresError::Table { .. }) && !error.is_refusal() {
-            self.slot = None;
+            self.earlier = self.slot.take().or(self.earlier.take());
         }
         self.failures = self.failures.saturating_add(1);
         if mem::replace(&mut self.said, error.to_string()) != self.said {
@@ -233,6 +236,7 @@ impl<'a> SlotSource<'a> {
             slot = slot.former_name(&table, &column, former).map_err(explain)?;
         }
         let slot = self.page_rows.into_iter().fold(slot, Slot::page_rows);
+        let slot = self.earlier.iter().fold(slot, Slot::succeeding);
         Ok(Ok(slot.prev_values(self.wants_prev)))
     }
 }

@@ -109,6 +109,7 @@ impl Slot {
                 page_rows: 10_000,
                 former_names: Vec::new(),
                 stopped_at: Arc::default(),
+                copies: Arc::default(),
             },
         })
     }
@@ -228,6 +229,13 @@ impl Slot {
     #[doc(hidden)]
     pub fn column_names(&self) -> Result<Vec<String>, Error> {
         thread::run(upkeep::column_names(self.plan.detached()))
+    }
+
+    /// Takes over what the consumers of an `earlier` value have learned about migrations, and could not record.
+    #[doc(hidden)]
+    pub fn succeeding(mut self, earlier: &Self) -> Self {
+        self.options.copies = Arc::clone(&earlier.options.copies);
+        self
     }
 
     /// Starts to receive the changes after the last confirmed commit.

@@ -9,6 +9,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use kvwatch::mirror::pack;
 
+use super::copied::Delivered;
 use super::event::SlotEvent;
 use super::rights::Grant;
 use super::shape::{Column, KeyKind, KeyValues, Relation, Shape, key_values};
@@ -82,6 +83,7 @@ impl Decoder {
                 .get(&column.kind)
                 .copied()
                 .unwrap_or(column.kind),
+            declared: column.kind,
             is_flagged: column.is_flagged,
         });
         let relation = Relation {
@@ -120,9 +122,9 @@ impl Decoder {
     }
 
     /// The columns that the events of a granted table have.
-    pub(super) fn shown_names(&self, oid: u32) -> Vec<String> {
+    pub(super) fn delivered(&self, oid: u32) -> Delivered {
         let shape = self.tables.get(&oid).and_then(|table| table.shape.as_ref());
-        shape.map(Shape::shown_names).unwrap_or_default()
+        shape.map(Shape::delivered).unwrap_or_default()
     }
 
     pub(super) fn describe(&self, oid: u32) -> Option<Described> {

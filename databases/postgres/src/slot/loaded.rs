@@ -9,6 +9,7 @@ use super::copied::{Copied, Today};
 use crate::catalog::PREAMBLE;
 use crate::catalog::key::{Preference, key_index};
 use crate::catalog::name::{Name, PUBLIC};
+use crate::catalog::table::number;
 use crate::connection::wire::Connection;
 use crate::error::Error;
 
@@ -99,15 +100,36 @@ impl Structures {
         self.0.get(&table.membership)?.copied.as_ref()
     }
 
-    /// Returns the recorded copy. An earlier release has recorded none, but an unchanged table still shows what was loaded.
-    pub(super) fn first_copied(&self, table: &Current) -> Option<Copied> {
-        let loaded = self.0.get(&table.membership)?;
-        let is_unchanged = loaded.columns == table.structure.columns
-            && loaded.labels.is_subset(&table.structure.labels);
-        loaded
-            .copied
-            .clone()
-            .or_else(|| is_unchanged.then(|| Copied::new(&table.today)))
+    /// Begins the copy of a table for which an earlier release has recorded only hashes.
+    pub(super) async fn infer_copied(
+        &self,
+        db: &mut Connection,
+        table: &Current,
+    ) -> Result<Option<Copied>, Error> {
+        let Some(loaded) = self.0.get(&table.membership) else {
+            return Ok(None);
+        };
+        if loaded.columns == table.structure.columns
+            && loaded.labels.is_subset(&table.structure.labels)
+        {
+            return Ok(Some(Copied::new(&table.today)));
+        }
+        // If columns were only added, the first few still have the recorded hash.
+        let sql = format!(
+            "{PREAMBLE} SELECT attnum FROM (
+                SELECT attnum, array_agg(ROW(attnum, attname, atttypid, {MODIFIER})) OVER (ORDER BY attnum) AS columns
+                FROM pg_attribute WHERE attrelid = {} AND attnum > 0 AND NOT attisdropped AND attgenerated = ''
+            ) prefixes WHERE hashtextextended(concat(columns) COLLATE \"C\", 0) = '{}'",
+            table.oid, loaded.columns
+        );
+        let last_loaded = db.query(&sql).await?.pop().map(|[last]| number(&last));
+        Ok(Some(Copied::late(&table.today, last_loaded.transpose()?)))
+    }
+
+    /// Forgets all other tables.
+    pub(super) fn retain(&mut self, tables: &[Current]) {
+        self.0
+            .retain(|membership, _| tables.iter().any(|table| table.membership == *membership));
     }
 
     pub(super) fn note_copy(&mut self, table: &Current, copied: Copied) {
@@ -144,6 +166,7 @@ impl Current {
                         JOIN pg_enum e ON enumtypid IN (t.oid, typelem, typbasetype) WHERE t.oid = ANY(own_types)),
                     'partitions', CASE WHEN c.relkind = 'p' THEN tree::int8[] ELSE '{{}}' END),
                 'today', json_build_object('last_number', c.relnatts, 'is_restricted', is_restricted, 'columns', coalesce(described, '[]'),
+                    'last_dropped', (SELECT coalesce(max(attnum), 0) FROM pg_attribute WHERE attrelid = prrelid AND attisdropped),
                     'files', ARRAY(SELECT relfilenode::int8 FROM pg_class WHERE oid = ANY(tree) AND relfilenode NOT IN (0, oid))))
             FROM pg_publication_rel r JOIN pg_class c ON c.oid = prrelid LEFT JOIN LATERAL {key_index} key_index ON true, LATERAL (
                 SELECT ARRAY(WITH RECURSIVE below(oid) AS (
@@ -157,13 +180,15 @@ impl Current {
             ) traits(defaulted, has_column_grants), LATERAL (
                 SELECT array_agg(ROW(attnum, attname, atttypid, {MODIFIER}) ORDER BY attnum),
                     array_agg(atttypid) FILTER (WHERE atttypid >= {FIRST_OWN_OID}),
-                    json_agg(json_build_object('name', attname, 'number', attnum,
-                        'hash', hashtext(ROW(attnum, atttypid, {MODIFIER})::text COLLATE \"C\"),
+                    json_agg(json_build_object('name', attname, 'number', attnum, 'kind', atttypid::int8,
+                        'hash', hashtext(CASE WHEN atttypid = 'varchar'::regtype THEN ROW(attnum, 'text'::regtype::oid, -1)::text
+                            ELSE ROW(attnum, atttypid, atttypmod)::text END COLLATE \"C\"),
                         'labels', ARRAY(SELECT hashtext(concat(e.oid, ' ', enumlabel)) FROM pg_type t
                             JOIN pg_enum e ON enumtypid IN (t.oid, typelem, typbasetype) WHERE t.oid = atttypid AND atttypid >= {FIRST_OWN_OID}),
                         'is_key', (attnum = ANY(key)) IS TRUE, 'has_missing', attname = ANY(defaulted),
                         'is_ungranted', CASE WHEN is_restricted THEN has_column_privilege(attrelid, attnum, 'SELECT') IS FALSE
-                            ELSE has_column_grants AND NOT EXISTS(SELECT FROM aclexplode(attacl) WHERE privilege_type = 'SELECT') END))
+                            ELSE has_column_grants AND NOT EXISTS(SELECT FROM aclexplode(attacl) WHERE privilege_type = 'SELECT') END)
+                        ORDER BY attnum)
                 FROM pg_attribute WHERE attrelid = prrelid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''
                     AND (prattrs IS NULL OR attnum = ANY(prattrs::int2[]))
             ) streamed(columns, own_types, described) WHERE prpubid = {publication}"
@@ -192,7 +217,11 @@ impl Current {
     }
 
     pub(super) fn note_load(mut self, keys: &mut Keys, structures: &mut Structures) {
-        self.structure.copied = Some(Copied::new(&self.today));
+        let mut copied = Copied::new(&self.today);
+        if let Some(earlier) = structures.copied(&self) {
+            copied.keep_choice(earlier);
+        }
+        self.structure.copied = Some(copied);
         keys.insert(self.membership, self.key);
         structures.0.insert(self.membership, self.structure);
     }

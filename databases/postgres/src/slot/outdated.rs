@@ -4,10 +4,12 @@
 //! the result, and records it if its role owns the publication. `status` thus knows what that consumer hides and has delivered.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use postgres_protocol::escape::escape_identifier;
 
-use super::copied::Copied;
+use super::copied::{Copied, Delivered};
 use super::decoder::Decoder;
 use super::loaded::{Current, Difference, load_command};
 use super::record::{CopyNote, Record};
@@ -21,6 +23,11 @@ use crate::warning::warn_once;
 /// A consumer delivers no changes during the search for a value. With row security, the search fails instead of missing rows.
 const SEARCH_LIMITS: &str = "SET LOCAL statement_timeout = '2s'; SET LOCAL lock_timeout = '100ms'; SET LOCAL row_security = off;";
 const LOCK_NOT_AVAILABLE: &str = "55P03";
+/// The SQLSTATE classes of a deadlock, a lack of resources, a lock timeout and a cancellation.
+const TRANSIENT: [&str; 4] = ["40", "53", "55", "57"];
+
+/// The position of each table's last order and its copy since then, by the table's oid.
+pub(super) type Copies = BTreeMap<u32, (u64, Copied)>;
 
 pub(super) struct Finding {
     /// The position of the table's last order.
@@ -34,28 +41,44 @@ pub(super) struct Finding {
 struct Delivery {
     table: u32,
     commit: u64,
-    columns: Vec<String>,
+    columns: Delivered,
 }
 
 #[derive(Default)]
 pub(super) struct Outdated {
-    /// The position of each table's last order and its copy since then, by the table's oid.
-    copies: BTreeMap<u32, (u64, Copied)>,
-    /// The deliveries with unknown columns, until the next check.
+    copies: Copies,
+    /// The copies for the next session. Recorded ones are left out, because a spare may record newer ones meanwhile.
+    kept: Arc<Mutex<Copies>>,
+    /// The deliveries that do not fit their copies, until the next check.
     deliveries: Vec<Delivery>,
     /// Whether the server has refused to store the record. Another attempt each second would only fill its log.
     is_refused: bool,
+    /// Whether the next check tries again to store the record.
+    pub(super) owes_record: bool,
 }
 
 impl Outdated {
+    pub(super) fn new(kept: Arc<Mutex<Copies>>) -> Self {
+        let copies = kept.lock().clone();
+        Self {
+            copies,
+            kept,
+            ..Self::default()
+        }
+    }
+
     /// Notes the columns that the decoder shows for a table, in its current transaction.
-    pub(super) fn note_delivery(&mut self, decoder: &Decoder, table: u32) {
-        let Some((order, copied)) = self.copies.get(&table) else {
+    pub(super) fn note_delivery(&mut self, decoder: &Decoder, state: &State, table: u32) {
+        let (Some((order, copied)), Some(current)) = (self.copies.get(&table), state.table(table))
+        else {
             return;
         };
         let commit = decoder.transaction.commit;
-        let columns = decoder.shown_names(table);
-        if commit >= *order && !columns.iter().all(|name| copied.has(name)) {
+        let columns = decoder.delivered(table);
+        // The state may be older than the change, so only the next check can judge.
+        let mut noted = copied.clone();
+        noted.note_delivered(&current.today, &columns);
+        if commit >= *order && noted != *copied {
             self.deliveries.push(Delivery {
                 table,
                 commit,
@@ -64,7 +87,16 @@ impl Outdated {
         }
     }
 
-    /// Whether a change has had a column that the last check did not know.
+    /// Notes that a load empties the copy of a table. No check may lie between the read of its first page and this call.
+    pub(super) fn note_first_page(&mut self, state: &State, table: u32) {
+        if let (Some((_, copied)), Some(current)) =
+            (self.copies.get_mut(&table), state.table(table))
+        {
+            copied.note_first_page(&current.today);
+        }
+    }
+
+    /// Whether a change has not fit the columns of the last check.
     pub(super) fn has_deliveries(&self) -> bool {
         !self.deliveries.is_empty()
     }
@@ -104,10 +136,15 @@ impl Outdated {
                     copied: copied.clone(),
                 });
             }
-            let needed = find_difference(record, table, copied)
-                .map(|difference| difference.advice(&member.name(), slot));
+            let name = member.name();
+            let needed = find_difference(record, table, copied);
             let needs_load = needed.is_some();
-            let advice = needed.or_else(|| {
+            // Only the hashes of the whole table cover the time before a list of columns. They may differ for a harmless reason.
+            let is_listed =
+                copied.is_some_and(|copied| !copied.is_late) && (records || recorded.is_some());
+            let difference = needed.or_else(|| record.difference(table).filter(|_| !is_listed));
+            let advice = difference.map(|difference| difference.advice(&name, slot));
+            let advice = advice.or_else(|| {
                 let column = copied?
                     .find_new(&table.today, recorded?)
                     .filter(|_| !records)?;
@@ -120,9 +157,15 @@ impl Outdated {
             }));
         }
         self.deliveries.clear();
-        if !changed.is_empty() {
+        self.owes_record = !changed.is_empty();
+        if self.owes_record {
             self.record(db, slot, changed).await?;
         }
+        *self.kept.lock() = if records && !self.is_refused {
+            Copies::new()
+        } else {
+            self.copies.clone()
+        };
         Ok(findings)
     }
 
@@ -138,22 +181,28 @@ impl Outdated {
     ) -> Result<(), Error> {
         let kept = self.copies.remove(&member.oid);
         let kept = kept.and_then(|(earlier, copied)| (earlier == order).then_some(copied));
-        let Some(mut copied) = kept.or_else(|| record.structures.first_copied(table)) else {
+        let mut known = kept.or_else(|| record.structures.copied(table).cloned());
+        // `status` cannot know which columns the consumer of an earlier release has hidden.
+        if known.is_none() && rights.is_some() {
+            known = record.structures.infer_copied(db, table).await?;
+        }
+        let Some(mut copied) = known else {
             return Ok(());
         };
         let name = member.name();
         let choice = rights.map(|rights| rights.columns(member.oid, &name));
-        for column in copied.update(&table.today, choice) {
-            if is_empty(db, member, &column).await? {
-                copied.note_empty(&column);
-            }
+        copied.update(&table.today, choice);
+        for column in copied.suspects(&table.today) {
+            // The next check searches a locked table again.
+            let Some(is_empty) = is_empty(db, member, &column).await? else {
+                break;
+            };
+            copied.note_search(&column, is_empty);
         }
         for delivery in &self.deliveries {
             // A load replaces the rows of earlier changes.
             if delivery.table == member.oid && delivery.commit >= order {
-                for column in &delivery.columns {
-                    copied.note_delivered(column);
-                }
+                copied.note_delivered(&table.today, &delivery.columns);
             }
         }
         self.copies.insert(member.oid, (order, copied));
@@ -168,17 +217,23 @@ impl Outdated {
         copies: Vec<CopyNote<'_>>,
     ) -> Result<(), Error> {
         match Record::note_copies(db, &slot.publication(), copies).await {
-            // An `install` is writing the record. The next check tries again.
-            Err(error) if error.code() == LOCK_NOT_AVAILABLE => Ok(()),
+            Err(error)
+                if TRANSIENT
+                    .iter()
+                    .any(|class| error.code().starts_with(class)) =>
+            {
+                return Ok(());
+            }
             Err(error @ Error::Server { .. }) => {
                 self.is_refused = true;
                 warn_once(&format!(
                     "cannot record the columns of slot {slot}, so `status` and later consumers may misjudge a migration: {error}"
                 ));
-                Ok(())
             }
-            other => other,
+            other => other?,
         }
+        self.owes_record = false;
+        Ok(())
     }
 }
 
@@ -189,16 +244,23 @@ fn find_difference(
 ) -> Option<Difference> {
     match (record.difference(table), copied) {
         // The list of columns is more exact than the hashes of the whole table.
-        (None | Some(Difference::Columns | Difference::Labels), Some(copied)) => {
-            let column = copied.find_wrong(&table.today)?;
-            Some(Difference::Column(column.to_owned()))
+        (None | Some(Difference::Columns | Difference::Labels), copied) => {
+            let copied = copied?;
+            let column = copied.find_wrong(&table.today).map(str::to_owned);
+            column
+                .map(Difference::Column)
+                .or(copied.has_strays.then_some(Difference::Columns))
         }
         (difference, _) => difference,
     }
 }
 
-/// Whether a column is `NULL` in every row. A large table, a lock or a missing right leaves that in doubt, which counts as a value.
-async fn is_empty(db: &mut Connection, member: &Member, column: &str) -> Result<bool, Error> {
+/// Whether a column is `NULL` in every row. A large table or a missing right counts as a value. Returns `None` if the table is locked.
+async fn is_empty(
+    db: &mut Connection,
+    member: &Member,
+    column: &str,
+) -> Result<Option<bool>, Error> {
     // Unlike `IS NOT NULL`, this function also finds a composite value with a `NULL` field.
     let sql = format!(
         "{PREAMBLE} {SEARCH_LIMITS} SELECT EXISTS(SELECT FROM {} WHERE num_nonnulls({}) = 1)",
@@ -206,8 +268,9 @@ async fn is_empty(db: &mut Connection, member: &Member, column: &str) -> Result<
         escape_identifier(column)
     );
     match db.query_one(&sql).await {
-        Ok([exists]) => Ok(exists == "f"),
-        Err(Error::Server { .. }) => Ok(false),
+        Ok([exists]) => Ok(Some(exists == "f")),
+        Err(error) if error.code() == LOCK_NOT_AVAILABLE => Ok(None),
+        Err(Error::Server { .. }) => Ok(Some(false)),
         Err(error) => Err(error),
     }
 }
@@ -220,7 +283,7 @@ fn explain_unrecorded(
 ) -> String {
     let table = member.name();
     format!(
-        "table {table} has the new column {column:?}, which needs no load now. A rename or a drop of that column can go unnoticed \
+        "table {table} has the new column {column:?}, which needs no load now. A new name or type of that column can go unnoticed \
          until a consumer has run as role {}, or you have run `{}`",
         publication.owner,
         load_command(&table, slot)

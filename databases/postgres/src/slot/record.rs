@@ -154,11 +154,11 @@ impl Record {
             };
             record.partial.clear();
             record.loaded.clear();
-            record.structures = Structures::default();
-            if record.load.is_some() {
-                for table in Current::read_all(db, record.publication).await? {
-                    table.note_load(&mut record.loaded, &mut record.structures);
-                }
+            let tables = record.read_tables(db).await?;
+            let tables = Vec::from_iter(tables.into_values());
+            record.structures.retain(&tables);
+            for table in tables {
+                table.note_load(&mut record.loaded, &mut record.structures);
             }
         }
         record.store(db, publication).await
@@ -216,9 +216,9 @@ impl Record {
         notes: Vec<CopyNote<'_>>,
     ) -> Result<(), Error> {
         let write = async {
-            // The consumer must not wait for a standby.
+            // The consumer delivers nothing meanwhile, so it must not wait for a lock or a standby.
             db.execute(&format!(
-                "{BEGIN} {PREAMBLE} {LOCK_TIMEOUT} SET LOCAL synchronous_commit = local"
+                "{BEGIN} {PREAMBLE} SET LOCAL lock_timeout = '100ms'; SET LOCAL synchronous_commit = local"
             ))
             .await?;
             lock(db, publication).await?;

@@ -23,7 +23,7 @@ use super::event::SlotEvent;
 use super::load::{Load, Request};
 use super::monitor::{Metrics, SlotMonitor};
 use super::outbox::{Batch, Outbox};
-use super::outdated::Outdated;
+use super::outdated::{Copies, Outdated};
 use super::reader::Reader;
 use super::record::Order;
 use super::retention::{after_freeing, free_log, warn_near_limit};
@@ -56,6 +56,8 @@ pub(super) struct Options {
     pub(super) former_names: Vec<FormerName>,
     /// The table of the change that has stopped an earlier consumer.
     pub(super) stopped_at: Arc<Mutex<Option<Described>>>,
+    /// What an earlier consumer has learned about its copies, and could not record.
+    pub(super) copies: Arc<Mutex<Copies>>,
 }
 
 pub(super) struct Session {
@@ -143,7 +145,7 @@ impl Session {
             has_state,
             load: Load::new(position),
             reader: Reader::default(),
-            outdated: Outdated::default(),
+            outdated: Outdated::new(options.copies),
             page_rows: options.page_rows,
             metrics: watch::Sender::new(Metrics {
                 retained_bytes: slot.retained_bytes,
@@ -294,9 +296,11 @@ impl Session {
         } else {
             confirmed
         };
-        self.reported = self
-            .reported
-            .max(position.min(self.load.note_confirmation(confirmed)));
+        let position = position.min(self.load.note_confirmation(confirmed));
+        // If this session ends before the record is stored, the next one needs the same changes to judge its copies.
+        if !self.outdated.owes_record {
+            self.reported = self.reported.max(position);
+        }
         self.stream.confirm(self.reported, wants_reply).await
     }
 
@@ -343,7 +347,7 @@ impl Session {
                         *self.stopped_at.lock() = self.decoder.describe(oid);
                         return Ok(Some(error));
                     }
-                    self.outdated.note_delivery(&self.decoder, oid);
+                    self.outdated.note_delivery(&self.decoder, &self.state, oid);
                 }
                 let push = |event| self.outbox.push(event, size);
                 let incomplete = self.decoder.change(change, push)?;
@@ -377,7 +381,7 @@ impl Session {
     }
 
     async fn end_transaction(&mut self, end: u64) -> Result<(), Error> {
-        // Only the stream shows a column that came and went, so the record must have it before this commit is confirmed.
+        // Only the stream shows a new column's former name or type, so the record must have the verdict before this commit is confirmed.
         if self.outdated.has_deliveries() {
             self.read_state().await?;
         }

@@ -5,6 +5,7 @@ use serde::Deserialize;
 
 use super::access::{Access, CurrentColumn};
 use super::chosen::Place;
+use super::copied::Delivered;
 use super::identity::{Identity, identify};
 use super::rights::Grant;
 use crate::catalog::name::Name;
@@ -29,6 +30,9 @@ pub(super) struct Column {
     pub(super) name: String,
     /// The oid of its type, or of a domain's base type.
     pub(super) kind: u32,
+    /// The oid of its declared type. Only the stream's descriptions have it.
+    #[serde(skip)]
+    pub(super) declared: u32,
     pub(super) is_flagged: bool,
 }
 
@@ -55,6 +59,7 @@ struct Shown {
     position: usize,
     name: String,
     json_name: String,
+    declared: u32,
 }
 
 impl Relation {
@@ -106,6 +111,7 @@ impl Relation {
             position,
             name: name.to_owned(),
             json_name: serde_json::Value::from(name).to_string(),
+            declared: self.columns[position].declared,
         });
         Ok(Shape {
             prefix: table_prefix(&self.name.in_keys()),
@@ -290,8 +296,11 @@ impl Shape {
         self.kinds.len()
     }
 
-    pub(super) fn shown_names(&self) -> Vec<String> {
-        self.shown.iter().map(|shown| shown.name.clone()).collect()
+    pub(super) fn delivered(&self) -> Delivered {
+        self.shown
+            .iter()
+            .map(|shown| (shown.name.clone(), shown.declared))
+            .collect()
     }
 
     pub(super) fn shows(&self, position: usize) -> bool {
@@ -338,6 +347,7 @@ impl Shape {
             position,
             name,
             json_name,
+            ..
         } in &self.shown
         {
             if let Datum::Unchanged = data[*position] {

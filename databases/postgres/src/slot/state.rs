@@ -352,6 +352,10 @@ impl State {
         self.members().iter().find(|member| member.oid == oid)
     }
 
+    pub(super) fn table(&self, oid: u32) -> Option<&Current> {
+        self.publication.as_ref()?.tables.get(&oid)
+    }
+
     pub(super) fn partial_orders(&self) -> BTreeMap<u32, u64> {
         let record = self.publication.as_ref().and_then(Publication::record);
         record

@@ -26,7 +26,10 @@ impl Session {
             .check(&mut self.db, &self.state, &self.name, Some(&self.rights))
             .await?;
         for finding in &findings {
-            warn_once_per(finding.order, &finding.advice);
+            // The first page of a waiting load may still settle it.
+            if !finding.needs_load || finding.order < self.passed {
+                warn_once_per(finding.order, &finding.advice);
+            }
         }
         findings.retain(|finding| finding.needs_load);
         let advice = findings.into_iter().map(|finding| finding.advice).collect();
@@ -75,6 +78,9 @@ impl Session {
         let mut cursor = match request {
             Request::First => {
                 self.outbox.push(SlotEvent::Reset { commit }, 0);
+                for table in self.tables() {
+                    self.outdated.note_first_page(&self.state, table);
+                }
                 Cursor::default()
             }
             Request::Next(cursor) => cursor,
@@ -111,6 +117,7 @@ impl Session {
             {
                 self.outbox
                     .push(self.decoder.truncate_named(member.name().in_keys()), 0);
+                self.outdated.note_first_page(&self.state, table);
             }
             let rows = cursor.rows.saturating_add(found.rows.len() as u64);
             match found.next {
