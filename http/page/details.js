@@ -28,10 +28,10 @@ function missing(entry) {
 const sleep = (time) => new Promise((resolve) => setTimeout(resolve, time));
 
 /**
- * Loads the details of a key. Returns `undefined` if the key is gone, or if the server does not send it.
+ * Loads the details of a key. Returns `undefined` if the key is gone, or if the server does not send it, and `null` if it refuses the login.
  * @param {string} key
  * @param {AbortSignal} signal
- * @returns {Promise<Entry | undefined>}
+ * @returns {Promise<Entry | undefined | null>}
  */
 async function load(key, signal) {
   try {
@@ -41,8 +41,11 @@ async function load(key, signal) {
         return { value, length, revision, lease, cuts, changed: 0 };
       }
     }
-  } catch {
+  } catch (error) {
     // The header tells what is wrong with the connection.
+    if (error instanceof DOMException && error.name === "NotAllowedError") {
+      return null;
+    }
   }
   return undefined;
 }
@@ -98,7 +101,8 @@ export class Details {
     while (!signal.aborted) {
       const wanted = this.#entry;
       const loaded = await load(key, signal);
-      if (signal.aborted) {
+      // Another attempt with a refused login would count as a guess.
+      if (signal.aborted || loaded === null) {
         return;
       }
       try {

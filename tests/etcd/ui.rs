@@ -229,10 +229,12 @@ fn the_page_asks_for_the_login_of_the_store() {
     for path in ["/", "/events"] {
         let (status, head, _) = page.read(path, &[]);
         assert_eq!(status, 401, "{path}");
-        let has_challenge = head.contains("www-authenticate: basic");
-        assert_eq!(has_challenge, path == "/", "{head}");
+        assert!(head.contains("www-authenticate: basic"), "{head}");
         let wrong = format!("Authorization: Basic {wrong}");
-        assert_eq!(page.read(path, &[&wrong]).0, 401, "{path}");
+        let (status, head, _) = page.read(path, &[&wrong]);
+        assert_eq!(status, 401, "{path}");
+        let opens_dialog = head.contains("www-authenticate: basic");
+        assert_eq!(opens_dialog, path == "/", "{head}");
     }
     let right = format!("Authorization: Basic {right}");
     assert_eq!(page.read("/", &[&right]).0, 200);

@@ -172,9 +172,13 @@ async fn events<S: Store>(
     let viewer = match shared.store.admit(&headers, &prefix).await {
         Ok(viewer) => viewer,
         Err(Refusal::Denied(reason) | Refusal::Closed(reason)) => return refused_stream(&reason),
-        // With a challenge, the browser would hold each of the page's requests behind its login dialog. It needs none,
-        // because it repeats the login with which it got the page.
-        Err(Refusal::LogIn) => return StatusCode::UNAUTHORIZED.into_response(),
+        // The page's login is no longer valid. With the challenge `Basic`, the browser would hold each of the page's
+        // requests behind its login dialog.
+        Err(Refusal::LogIn) if headers.contains_key(header::AUTHORIZATION) => {
+            let without_dialog = [(header::WWW_AUTHENTICATE, "Reload realm=\"kvwatch\"")];
+            return (StatusCode::UNAUTHORIZED, without_dialog).into_response();
+        }
+        Err(Refusal::LogIn) => return refuse(Refusal::LogIn),
     };
     let Ok(permit) = Arc::clone(&shared.pages).try_acquire_owned() else {
         return refused_stream("too many of these pages are open: close one");

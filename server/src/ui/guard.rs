@@ -77,7 +77,14 @@ impl Guard {
         if let Err(Refusal::LogIn) = allowed.check().await {
             let login = login(headers).ok_or(Refusal::LogIn)?;
             let answer = self.etcd.authenticate(Request::new(login)).await;
-            allowed.token = Some(answer.map_err(|_| Refusal::LogIn)?.into_inner().token);
+            let answer = answer.map_err(|error| match error.code() {
+                // The password may be right, so the page must try again.
+                Code::Unavailable | Code::ResourceExhausted => {
+                    Refusal::Closed(error.message().to_owned())
+                }
+                _ => Refusal::LogIn,
+            })?;
+            allowed.token = Some(answer.into_inner().token);
         }
         allowed.check().await?;
         Ok(allowed)
