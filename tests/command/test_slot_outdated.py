@@ -194,6 +194,17 @@ class WrongCopyTest(Probed, OutdatedTest):
         self.assertNotIn("lang", self.drain(status=1)[-1]["row"])
         self.assert_fails()
 
+    def test_change_before_the_order_hides_no_erased_default(self):
+        self.execute("UPDATE events SET body = 'x' WHERE id = 1")
+        self.load("events")
+        self.execute("UPDATE events SET body = 'x' WHERE id = 2; ALTER TABLE events ADD lang text DEFAULT 'en'")
+        self.drain(status=1)
+        self.assert_fails()
+
+    def test_text_that_becomes_a_short_varchar_fails(self):
+        self.execute("ALTER TABLE events ALTER ssn TYPE varchar(4) USING ssn::varchar(4)")
+        self.assert_fails()
+
     def test_default_since_an_earlier_record_fails(self):
         self.erase_columns()
         self.execute("ALTER TABLE events ADD lang text DEFAULT 'en'")
@@ -232,11 +243,10 @@ class CorrectCopyTest(OutdatedTest):
         self.load("events")
         self.assert_passes()
 
-    def test_varchar_becomes_text_without_a_load(self):
-        self.execute("ALTER TABLE events ADD name varchar(20)")
-        self.reload()
-        self.execute("UPDATE events SET name = 'x'; ALTER TABLE events ALTER name TYPE text")
-        self.assert_passes()
+    def test_hidden_column_comes_and_goes(self):
+        self.drain(CHOICE)
+        self.execute("ALTER TABLE events ADD tmp text; UPDATE events SET tmp = 'x'; ALTER TABLE events DROP tmp")
+        self.assert_passes(CHOICE)
 
     def test_locked_search_is_repeated(self):
         self.execute("ALTER TABLE events ADD note text")
@@ -301,7 +311,7 @@ class CorrectCopyTest(OutdatedTest):
         self.assertIn("can go unnoticed", self.probe(url=self.monitor))
 
     def test_refused_record_stops_no_consumer(self):
-        self.execute("""CREATE FUNCTION refuse() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN RAISE ''no comments''; END';
+        self.execute("""CREATE FUNCTION refuse() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN RAISE object_not_in_prerequisite_state; END';
             CREATE EVENT TRIGGER refuse ON ddl_command_start WHEN TAG IN ('COMMENT') EXECUTE FUNCTION refuse();
             ALTER TABLE events ADD note text; INSERT INTO events VALUES(11)""")
         self.assertEqual(summary(self.drain()), ["put events/11"])

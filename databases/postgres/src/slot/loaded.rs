@@ -181,8 +181,7 @@ impl Current {
                 SELECT array_agg(ROW(attnum, attname, atttypid, {MODIFIER}) ORDER BY attnum),
                     array_agg(atttypid) FILTER (WHERE atttypid >= {FIRST_OWN_OID}),
                     json_agg(json_build_object('name', attname, 'number', attnum, 'kind', atttypid::int8,
-                        'hash', hashtext(CASE WHEN atttypid = 'varchar'::regtype THEN ROW(attnum, 'text'::regtype::oid, -1)::text
-                            ELSE ROW(attnum, atttypid, atttypmod)::text END COLLATE \"C\"),
+                        'hash', hashtext(ROW(attnum, atttypid, {MODIFIER})::text COLLATE \"C\"),
                         'labels', ARRAY(SELECT hashtext(concat(e.oid, ' ', enumlabel)) FROM pg_type t
                             JOIN pg_enum e ON enumtypid IN (t.oid, typelem, typbasetype) WHERE t.oid = atttypid AND atttypid >= {FIRST_OWN_OID}),
                         'is_key', (attnum = ANY(key)) IS TRUE, 'has_missing', attname = ANY(defaulted),

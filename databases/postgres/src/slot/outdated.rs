@@ -23,8 +23,7 @@ use crate::warning::warn_once;
 /// A consumer delivers no changes during the search for a value. With row security, the search fails instead of missing rows.
 const SEARCH_LIMITS: &str = "SET LOCAL statement_timeout = '2s'; SET LOCAL lock_timeout = '100ms'; SET LOCAL row_security = off;";
 const LOCK_NOT_AVAILABLE: &str = "55P03";
-/// The SQLSTATE classes of a deadlock, a lack of resources, a lock timeout and a cancellation.
-const TRANSIENT: [&str; 4] = ["40", "53", "55", "57"];
+const DEADLOCK: &str = "40P01";
 
 /// The position of each table's last order and its copy since then, by the table's oid.
 pub(super) type Copies = BTreeMap<u32, (u64, Copied)>;
@@ -217,13 +216,8 @@ impl Outdated {
         copies: Vec<CopyNote<'_>>,
     ) -> Result<(), Error> {
         match Record::note_copies(db, &slot.publication(), copies).await {
-            Err(error)
-                if TRANSIENT
-                    .iter()
-                    .any(|class| error.code().starts_with(class)) =>
-            {
-                return Ok(());
-            }
+            // These end by themselves. Any other error could last, and the slot would grow until it does.
+            Err(error) if matches!(error.code(), LOCK_NOT_AVAILABLE | DEADLOCK) => return Ok(()),
             Err(error @ Error::Server { .. }) => {
                 self.is_refused = true;
                 warn_once(&format!(

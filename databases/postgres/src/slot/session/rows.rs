@@ -92,6 +92,8 @@ impl Session {
             cursor.queued.retain(|table| orders.contains_key(table));
         }
         self.push_rows(&mut cursor).await?;
+        // Only the first change of a shape is compared with the copy, and that change may precede the load.
+        self.decoder.forget_grants();
         let next = cursor.clone().advance(&self.tables()).map(|_| cursor);
         if next.is_none() {
             self.metrics.send_modify(|metrics| metrics.load = None);
