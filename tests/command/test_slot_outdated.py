@@ -243,11 +243,6 @@ class CorrectCopyTest(OutdatedTest):
         self.load("events")
         self.assert_passes()
 
-    def test_hidden_column_comes_and_goes(self):
-        self.drain(CHOICE)
-        self.execute("ALTER TABLE events ADD tmp text; UPDATE events SET tmp = 'x'; ALTER TABLE events DROP tmp")
-        self.assert_passes(CHOICE)
-
     def test_locked_search_is_repeated(self):
         self.execute("ALTER TABLE events ADD note text")
         self.execute("VACUUM FULL events")

@@ -85,7 +85,7 @@ enum Lack {
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 struct Column {
-    /// A hash of its number and its type. Each `varchar` counts as `text`.
+    /// A hash of its number and its type.
     hash: i32,
     /// A hash of each label of its enum.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
@@ -170,9 +170,9 @@ impl Copied {
             self.has_choice = *choice != Columns::All;
             self.is_restricted = Some(today.is_restricted);
         }
-        // A column has come and gone since the last call. Unless it was hidden, changes may have had its values.
-        let hides_new = self.has_choice || self.is_restricted.unwrap_or(today.is_restricted);
-        self.has_strays |= !hides_new && today.last_dropped > self.last_number;
+        // A column has come and gone since the last call, and changes may have had its values. The catalog has forgotten
+        // its name and its grants, so nothing tells whether it was hidden.
+        self.has_strays |= today.last_dropped > self.last_number;
         for (name, column) in &mut self.columns {
             if today.columns.iter().all(|other| other.name != *name) {
                 column.is_wrong = true;
