@@ -223,9 +223,13 @@ impl Entrance<'_> {
                 error["message"].as_str().unwrap().to_owned()
             }
             Self::Page(address) => {
-                assert_eq!(call(address, "GET /", &[WRONG], "").await.0, 401);
-                // The page gives no reason.
-                return begin.elapsed() >= Duration::from_secs(1);
+                // Only the status gives the reason.
+                let error = match call(address, "GET /", &[WRONG], "").await.0 {
+                    401 => RequestError::AuthFailed,
+                    503 => RequestError::TooManyRequests,
+                    status => panic!("the page has responded with {status}"),
+                };
+                error.message().to_owned()
             }
         };
         if message == RequestError::TooManyRequests.message() {
