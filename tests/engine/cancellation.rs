@@ -217,6 +217,17 @@ pub(super) async fn reliable_nothing_is_published_when_a_publish_is_cancelled<Rt
     on_a_thread(|| dispatching.join().expect("no panic")).await;
 }
 
+#[test]
+fn single_change_settles_its_cancelled_revision() {
+    let (mut publisher, hub) = Builder::new().spawn().unwrap();
+    let mut watcher = hub.watch("k").unwrap();
+    drop(publisher.publish_transactions_async([(1, [put("k")])]));
+    assert_eq!(publisher.publish(put("k")), Ok(1));
+    drop(publisher);
+    assert_eq!(watcher.recv().unwrap().revision(), 1);
+    assert_eq!(watcher.recv(), Err(RecvError::Closed(EndReason::ShutDown)));
+}
+
 pub(super) async fn reliable_nothing_is_lost_when_publishes_are_cancelled_under_load<
     Rt: AsyncRuntime,
 >() {

@@ -316,7 +316,9 @@ impl Sender {
 
     /// The reason with which a shutdown ends the watchers.
     pub(crate) fn shutdown_reason(&self) -> EndReason {
-        if self.skips.is_in_doubt || self.skips.has_unpublished() {
+        // `publish_one` saves the time to forget the unpublished revision that it takes.
+        let mut unpublished = self.skips.unpublished_in(self.last + 1..Revision::MAX);
+        if self.skips.is_in_doubt || unpublished.next().is_some() {
             EndReason::Unpublished
         } else {
             EndReason::ShutDown
