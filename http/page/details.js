@@ -101,7 +101,7 @@ export class Details {
     while (!signal.aborted) {
       const wanted = this.#entry;
       const loaded = await load(key, signal);
-      // Another attempt with a refused login would count as a guess.
+      // Another attempt with a refused login would count as a guess. `#loading` stays set, so that no change of this key starts one.
       if (signal.aborted || loaded === null) {
         return;
       }

@@ -31,25 +31,18 @@ impl Row {
     /// A key that exists, with the start of its value. Lease 0 means none.
     #[must_use]
     pub fn put(key: &[u8], value: &[u8], revision: u64, lease: i64) -> Self {
-        Self::Exists(
-            text(key),
-            text(begin(value)),
-            value.len(),
-            revision,
-            lease_id(lease),
-        )
+        Self::exists(key, value, VALUE_BYTES, revision, lease)
     }
 
     /// Like [`put`](Self::put), with as much of the value as the details show.
     #[must_use]
     pub fn details(key: &[u8], value: &[u8], revision: u64, lease: i64) -> Self {
-        Self::Exists(
-            text(key),
-            text(first_bytes(value, DETAILS.bytes)),
-            value.len(),
-            revision,
-            lease_id(lease),
-        )
+        Self::exists(key, value, DETAILS.bytes, revision, lease)
+    }
+
+    fn exists(key: &[u8], value: &[u8], most: usize, revision: u64, lease: i64) -> Self {
+        let start = text(first_bytes(value, most));
+        Self::Exists(text(key), start, value.len(), revision, lease_id(lease))
     }
 
     /// Like [`put`](Self::put), for a row of a table.
