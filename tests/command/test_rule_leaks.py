@@ -131,6 +131,11 @@ class ParentTest(Leaks, tracker.Sqlite):
         for public in [PUBLIC_ISSUES, "public issues"]:
             self.explain([*TEAM_ISSUES, COMMENTS, public, "key comments=", "public comments.issue_id=issues.id"])
 
+    def test_issues_named_by_a_claim_share_on_purpose(self):
+        # The schema does not tell these rules from those of a listed tenant and its invoices.
+        self.serve_as_meant("key issues=", "grant issues.id=token.issues", "grant issues if sharing=public", replacing=COMMENTS)
+        self.assertEqual([self.rows("comments", EVE), len(self.rows("comments", EVE, issues=[2]))], [["comments/1,1"], 2])
+
     def test_a_rule_for_a_role_only_warns(self):
         for role in ["admins", "token.role=admin", "token.staff_id!=NULL"]:
             self.assertIn("warning:", self.explain([ADMINS, *OWN, f"grant accounts if {role}", TODOS]))
@@ -239,7 +244,7 @@ class Tenants(Leaks):
         self.commit(insert("people", id=1, password=ANN, tag="acme"), issue(1, owner=1))
         rules = ["key people=", "grant people.password=token.sub", "grant people if tag=acme", "grant issues.owner=people.id"]
         self.serve_rules(*rules)
-        self.commit("CREATE UNIQUE INDEX by_password ON people(password)", *self.read_again("people"))
+        self.commit("CREATE UNIQUE INDEX by_password ON people(password)")
         self.assert_last_run(rules, "issues", issue(2, owner=1), ["issues/1,1", "issues/1,2"])
 
     def test_a_new_foreign_key_keeps_the_server_running(self):
@@ -258,9 +263,6 @@ class Tenants(Leaks):
 
 
 class SqliteTenantTest(Tenants, tracker.Sqlite):
-    def read_again(self, table):
-        return []
-
     def add_foreign_key(self):
         return [
             "CREATE TABLE copy(id integer PRIMARY KEY, tenant integer, board integer, tag text, FOREIGN KEY(tenant, board) REFERENCES boards)",
@@ -291,12 +293,8 @@ class SqliteTenantTest(Tenants, tracker.Sqlite):
 
 
 class PostgresTenantTest(Tenants, tracker.Postgres):
-    def read_again(self, table):
-        """The follower reads indexes and foreign keys only with the columns."""
-        return [f"ALTER TABLE {table} ADD extra text"]
-
     def add_foreign_key(self):
-        return ["ALTER TABLE cards ADD FOREIGN KEY(tenant, board) REFERENCES boards", *self.read_again("cards")]
+        return ["ALTER TABLE cards ADD FOREIGN KEY(tenant, board) REFERENCES boards"]
 
     def test_a_parents_longer_key_stops_the_rows(self):
         self.commit(

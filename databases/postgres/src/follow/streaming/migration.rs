@@ -39,6 +39,8 @@ impl Streaming<'_> {
         // The read comes later, so it has the transactions that were decoded by the old description.
         self.description.send_replace(Arc::new(new));
         if tables.is_empty() {
+            // The columns are the same, but they may have got an index or a foreign key.
+            self.state.describe(&self.description().round.tables);
             return Ok(transactions);
         }
         self.reload(&tables, transactions)
