@@ -65,9 +65,13 @@ pub(crate) enum Command {
         /// Check this table, also if it is not installed. May be repeated
         #[arg(long = "table", value_name = "NAME")]
         tables: Vec<String>,
-        /// Check only this slot of PostgreSQL, and exit with 1 if it has missed changes
+        /// Check only this slot of PostgreSQL, and exit with 1 if it has missed changes or needs a load
         #[arg(long, value_name = "NAME", conflicts_with = "tables")]
         slot: Option<String>,
+        /// The --columns of the slot's consumer. A new column that they hide needs no load
+        #[arg(long, value_name = "TABLE=COLUMNS", value_parser = columns::shown_or_bare)]
+        #[arg(requires = "slot", conflicts_with = "tables")]
+        columns: Vec<KeyColumns>,
     },
     /// Undo `install`. A SQLite file loses its log and its choices of columns
     #[command(help_template = help::TEMPLATE, before_help = help::REMOVE)]

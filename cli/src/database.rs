@@ -2,6 +2,7 @@
 
 pub(crate) mod migrating;
 pub(crate) mod postgres;
+pub(crate) mod slot_choice;
 pub(crate) mod sqlite;
 
 /// Finds the column that a user means. Quotes do not count, and neither does letter case unless two columns differ in it.

@@ -91,8 +91,9 @@ fn main() -> ExitCode {
         Command::Status {
             file,
             slot: Some(slot),
+            columns,
             ..
-        } => install::probe(&file, &slot),
+        } => install::probe(&file, &slot, &columns),
         Command::Status { file, tables, .. } => install::status(&file, &tables),
         Command::Remove(args) => install::remove(&args),
         Command::Migrate { file, command } => match migrate::run(&file, &command) {

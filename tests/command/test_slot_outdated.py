@@ -30,8 +30,12 @@ class OutdatedTest(ReloadTest):
         """Leaves the record as an earlier release writes it."""
         record = self.record()
         for structure in record["structures"].values():
-            del structure["copied"]
+            structure.pop("shown", None)
         self.execute(f"COMMENT ON PUBLICATION slot_mail_kvwatch IS $${json.dumps(record)}$$")
+
+    def shown(self):
+        [structure] = self.record()["structures"].values()
+        return len(structure["shown"]["columns"])
 
     def assert_passes(self, *flags):
         """Asks `status` both before and after a consumer has seen the migration."""
@@ -142,7 +146,7 @@ class WrongCopyTest(Probed, OutdatedTest):
                 self.drain(status=1)
                 self.assert_fails()
 
-    def test_consumer_that_cannot_record_keeps_its_finding(self):
+    def test_consumer_that_cannot_record_notices_a_rename(self):
         self.execute("GRANT SELECT ON events TO reader")
         self.flags = [self.reader, "--slot=mail"]
         self.listen()
@@ -150,6 +154,7 @@ class WrongCopyTest(Probed, OutdatedTest):
         self.execute("ALTER TABLE events ADD note text")
         end = self.execute("UPDATE events SET note = 'x' RETURNING pg_current_wal_insert_lsn()")
         eventually(lambda: self.slot(f"confirmed_flush_lsn > '{end}'"))
+        self.expect_idle()
         self.execute("ALTER TABLE events RENAME note TO remark")
         self.expect("503 stale")
         self.execute("SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = 'reader'")
@@ -157,15 +162,29 @@ class WrongCopyTest(Probed, OutdatedTest):
         eventually(lambda: self.slot(f"confirmed_flush_lsn > '{end}'"))
         self.expect("503 stale")
 
-    def test_restart_forgets_no_dropped_column(self):
-        self.execute("GRANT SELECT ON events TO reader; ALTER TABLE events ADD note text; UPDATE events SET note = 'x'")
+    def test_without_a_record_any_value_fails(self):
+        self.execute("GRANT SELECT ON events TO reader")
+        self.load("events")
         self.drain(url=self.reader)
-        self.execute("ALTER TABLE events DROP note")
+        self.execute("ALTER TABLE events ADD note text")
+        self.drain(url=self.reader)
+        self.assertIn("while it is empty", self.messages)
+        self.assertIn("while it is empty", self.probe(url=self.monitor))
+        self.execute("UPDATE events SET note = 'x'")
+        self.drain(url=self.reader, status=1)
+        self.probe(status=1)
+
+    def test_another_role_ignores_the_owners_record(self):
+        self.execute("GRANT SELECT ON events TO reader; ALTER TABLE events ADD note text; UPDATE events SET note = 'x'")
+        self.drain(url=self.reader, status=1)
+        self.execute("ALTER TABLE events RENAME note TO remark")
         self.drain(url=self.reader, status=1)
 
     def test_narrow_grants_of_a_monitor_hide_nothing(self):
         self.execute("GRANT SELECT(id) ON events TO monitor; ALTER TABLE events ADD lang text DEFAULT 'en'")
         self.assert_fails()
+        self.execute("GRANT SELECT ON events TO reader")
+        self.erase_columns()
         self.probe(status=1, url=self.monitor)
 
     def test_hidden_values_fail_once_they_are_chosen(self):
@@ -174,19 +193,21 @@ class WrongCopyTest(Probed, OutdatedTest):
         self.drain(f"{CHOICE},ssn", status=1)
         self.probe(status=1)
 
-    def test_hidden_values_fail_once_they_are_granted(self):
+    def test_hidden_default_fails_once_it_is_granted(self):
         self.load("events")
+        self.execute("ALTER TABLE events ADD lang text DEFAULT 'en'")
         self.drain(url=self.reader)
-        self.execute("GRANT SELECT(ssn) ON events TO reader")
+        self.execute("GRANT SELECT(lang) ON events TO reader")
         self.drain(url=self.reader, status=1)
+        self.probe(status=1)
 
-    def test_locked_record_loses_no_finding(self):
-        self.execute("ALTER TABLE events ADD note text; UPDATE events SET note = 'x'; ALTER TABLE events RENAME note TO remark")
-        with psycopg.connect(self.url) as install:
-            install.execute("SELECT pg_advisory_xact_lock(hashtextextended('slot_mail_kvwatch', 0))")
-            self.assertEqual(len(self.drain(status=1)), 10)
-        self.drain(status=1)
-        self.assert_fails()
+    def test_running_consumer_notices_a_grant(self):
+        self.load("events")
+        self.flags = [self.reader, "--slot=mail"]
+        self.listen()
+        self.expect_idle()
+        self.execute("GRANT SELECT(ssn) ON events TO reader")
+        self.expect("503 stale")
 
     def test_change_that_erases_a_loaded_default_fails(self):
         self.load("events")
@@ -213,30 +234,12 @@ class WrongCopyTest(Probed, OutdatedTest):
 
 
 class CorrectCopyTest(OutdatedTest):
-    def test_upgrade_only_warns_of_harmless_columns(self):
-        for migration, flags in [("ADD note text", []), ("ADD secret text DEFAULT 'x'", [CHOICE]), ("DROP ssn", [CHOICE])]:
+    def test_earlier_record_passes_harmless_columns(self):
+        for migration, flags in [("ADD note text", []), ("ADD secret text DEFAULT 'x'", [CHOICE])]:
             self.erase_columns()
             self.execute(f"ALTER TABLE events {migration}")
-            self.assertIn("--load public.events", self.probe())
             self.drain(*flags)
-            self.assertIn("--load public.events", self.messages)
-            self.assertIn("--load public.events", self.probe())
-
-    def test_default_before_the_first_page_passes(self):
-        for nth, order in enumerate([self.order_load, self.load]):
-            order("events")
-            self.execute(f"ALTER TABLE events ADD c{nth} integer DEFAULT 1; INSERT INTO events VALUES(11 + {nth})")
-            self.drain()
-            self.assertEqual(self.messages, "")
-            self.assert_passes()
-
-    def test_order_keeps_the_choice(self):
-        self.execute("ALTER TABLE events ADD token text")
-        self.drain(CHOICE)
-        for column, order in [("ssn", self.order_load), ("token", self.load)]:
-            order("events")
-            self.execute(f"ALTER TABLE events DROP {column}")
-            self.assert_passes(CHOICE)
+            self.assert_passes(*flags)
 
     def test_wider_choice_with_a_load_passes(self):
         self.drain(CHOICE)
@@ -250,16 +253,16 @@ class CorrectCopyTest(OutdatedTest):
             migration.execute("LOCK events")
             run = self.consume("cat")
             run.says('column "note"')
-        eventually(lambda: "lack" not in json.dumps(self.record()) and "note" in json.dumps(self.record()))
+        eventually(lambda: self.shown() == 4)
         self.probe()
 
-    def test_deadlock_does_not_end_recording(self):
+    def test_one_refusal_does_not_end_recording(self):
         self.execute("""CREATE SEQUENCE attempts; CREATE FUNCTION fail_once() RETURNS event_trigger LANGUAGE plpgsql
-                AS 'BEGIN IF nextval(''public.attempts'') = 1 THEN RAISE deadlock_detected; END IF; END';
+                AS 'BEGIN IF nextval(''public.attempts'') = 1 THEN RAISE disk_full; END IF; END';
             CREATE EVENT TRIGGER fail_once ON ddl_command_start WHEN TAG IN ('COMMENT') EXECUTE FUNCTION fail_once();
             ALTER TABLE events ADD remark text""")
         self.consume("cat")
-        eventually(lambda: "remark" in json.dumps(self.record()))
+        eventually(lambda: self.shown() == 4)
 
     def test_first_value_of_a_nullable_column_passes(self):
         self.execute("ALTER TABLE events ADD note text")
@@ -271,7 +274,6 @@ class CorrectCopyTest(OutdatedTest):
 
     def test_backfill_without_a_consumer_passes(self):
         self.execute("ALTER TABLE events ADD note text; UPDATE events SET note = 'x'; ALTER TABLE events ALTER note SET DEFAULT 'y'")
-        self.assertIn("needs no load now", self.probe())
         self.assert_passes()
 
     def test_column_without_a_value_passes(self):
@@ -291,19 +293,40 @@ class CorrectCopyTest(OutdatedTest):
             self.execute(f"ALTER TABLE events {migration}")
             self.assert_passes(CHOICE)
 
-    def test_columns_without_a_grant_pass(self):
+    def test_hidden_column_may_come_and_go(self):
+        self.drain(CHOICE)
+        self.execute("ALTER TABLE events ADD secret text; UPDATE events SET secret = 'x'; ALTER TABLE events DROP secret")
+        self.assert_passes(CHOICE)
+
+    def test_new_column_without_a_grant_passes(self):
         self.load("events")
         self.drain(url=self.reader)
-        for migration in ["ADD secret text DEFAULT 'x'", "DROP ssn"]:
-            self.execute(f"ALTER TABLE events {migration}")
-            self.assertEqual((self.drain(url=self.reader), self.messages), ([], ""))
-            self.probe(url=self.reader)
+        self.execute("ALTER TABLE events ADD secret text DEFAULT 'x'")
+        self.assertEqual((self.drain(url=self.reader), self.messages), ([], ""))
+        for url in [self.reader, self.url, self.monitor]:
+            self.assertNotIn("warning", self.probe(url=url))
+        # Another role that may replicate could be the consumer.
+        self.execute("CREATE ROLE rds_replication; CREATE ROLE other IN ROLE rds_replication, pg_read_all_data")
+        self.assertIn("the consumer's role", self.probe(status=1))
+        self.probe(url=self.reader)
 
-    def test_consumer_that_cannot_record_only_warns(self):
-        self.execute("GRANT SELECT ON events TO reader; ALTER TABLE events ADD note text; UPDATE events SET note = 'x'")
-        self.drain(url=self.reader)
-        self.assertIn("can go unnoticed", self.messages)
-        self.assertIn("can go unnoticed", self.probe(url=self.monitor))
+    def test_status_takes_the_choice_of_another_role(self):
+        self.execute("GRANT SELECT ON events TO reader")
+        self.load("events")
+        self.drain(CHOICE, url=self.reader)
+        self.execute("ALTER TABLE events ADD secret text DEFAULT 'x'")
+        self.assertEqual((self.drain(CHOICE, url=self.reader), self.messages), ([], ""))
+        self.assertIn("--columns", self.probe(status=1))
+        for url in [self.url, self.reader]:
+            self.kvwatch("status", url, "--slot=mail", CHOICE)
+            self.kvwatch("status", url, "--slot=mail", "--columns=Body,Secret", status=1)
+
+    def test_locked_record_delays_no_confirmation(self):
+        self.execute("ALTER TABLE events ADD note text; UPDATE events SET note = 'x'")
+        with psycopg.connect(self.url) as install:
+            install.execute("SELECT pg_advisory_xact_lock(hashtextextended('slot_mail_kvwatch', 0))")
+            self.assertEqual((len(self.drain()), self.messages), (10, ""))
+        self.assertEqual(self.drain(), [])
 
     def test_refused_record_stops_no_consumer(self):
         self.execute("""CREATE FUNCTION refuse() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN RAISE object_not_in_prerequisite_state; END';

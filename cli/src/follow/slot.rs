@@ -9,8 +9,8 @@ use tokio::time::sleep;
 
 use crate::args::typos::hide_secrets;
 use crate::args::{Follow, Keys, connection};
-use crate::database::find_column;
-use crate::database::postgres::{SLOT_IS_FOR_POSTGRES, choose, explain, sql_name};
+use crate::database::postgres::{SLOT_IS_FOR_POSTGRES, explain};
+use crate::database::slot_choice::SlotChoice;
 use crate::error::Error;
 use crate::os::systemd;
 use crate::terminal::{notify, say};
@@ -38,8 +38,6 @@ pub(crate) struct SlotSource<'a> {
     is_once: bool,
     /// Kept after a change that cannot be passed, because it then streams again only once that can.
     slot: Option<Slot>,
-    /// The last value of `slot`, which may know of a needed load.
-    earlier: Option<Slot>,
     has_connected: bool,
     /// The failures since the last connection that has lasted.
     failures: u32,
@@ -91,7 +89,6 @@ impl<'a> SlotSource<'a> {
             page_rows: None,
             is_once,
             slot: None,
-            earlier: None,
             has_connected: false,
             failures: 0,
             connected_at: Instant::now(),
@@ -168,7 +165,7 @@ impl<'a> SlotSource<'a> {
             return Err(explain(error));
         }
         if !matches!(error, PostgresError::Table { .. }) && !error.is_refusal() {
-            self.earlier = self.slot.take().or(self.earlier.take());
+            self.slot = None;
         }
         self.failures = self.failures.saturating_add(1);
         if mem::replace(&mut self.said, error.to_string()) != self.said {
@@ -177,66 +174,17 @@ impl<'a> SlotSource<'a> {
         Ok(())
     }
 
-    /// Replaces an empty name by that of the slot's only table. The inner error may pass.
-    fn table_or_only(&self, table: &str) -> Result<Result<String, PostgresError>, Error> {
-        if table.ends_with(':') {
-            return Err("--columns: a former name needs its table, as in users=email:=mail".into());
-        }
-        if !table.is_empty() {
-            return Ok(Ok(table.to_owned()));
-        }
-        let slots = match choose(self.connection, &[])?.slots() {
-            Ok(slots) => slots,
+    /// Applies the flags. The inner error may pass.
+    fn choose(&self) -> Result<Result<Slot, PostgresError>, Error> {
+        let choice = match SlotChoice::resolve(self.connection, self.name, &self.keys.columns)? {
+            Ok(choice) => choice,
             Err(error) => return Ok(Err(error)),
         };
-        let slot = slots
-            .iter()
-            .find(|slot| slot.name.eq_ignore_ascii_case(self.name.trim()));
-        match slot.map(|slot| &slot.tables[..]) {
-            Some([only]) => Ok(Ok(sql_name(only))),
-            Some(_) => {
-                Err("--columns: write TABLE=COLUMNS, unless the slot has exactly one table".into())
-            }
-            None => Err(format!(
-                "slot {} does not exist: `kvwatch status` lists the slots",
-                self.name
-            )
-            .into()),
-        }
-    }
-
-    /// Applies `--columns`, whose names may have any case. The inner error may pass.
-    fn choose(&self) -> Result<Result<Slot, PostgresError>, Error> {
-        let mut watched = choose(self.connection, &[])?;
-        let mut former_names = Vec::new();
-        for flag in &self.keys.columns {
-            let table = match self.table_or_only(&flag.table)? {
-                Ok(table) => table,
-                Err(error) => return Ok(Err(error)),
-            };
-            let slot = choose(self.connection, std::slice::from_ref(&table))?.slot(self.name);
-            let known = match slot.and_then(|slot| slot.column_names()) {
-                Ok(known) => known,
-                Err(error) => return Ok(Err(error)),
-            };
-            let spell = |name: &String| {
-                find_column(&known, name, String::as_str)
-                    .unwrap_or(name)
-                    .clone()
-            };
-            let columns = Vec::from_iter(flag.columns.iter().map(spell));
-            let columns = Vec::from_iter(columns.iter().map(String::as_str));
-            watched = watched.table_columns(&table, &columns).map_err(explain)?;
-            for (column, former) in &flag.former_names {
-                former_names.push((table.clone(), spell(column), former.as_deref()));
-            }
-        }
-        let mut slot = watched.slot(self.name).map_err(explain)?;
-        for (table, column, former) in former_names {
+        let mut slot = choice.watched.slot(self.name).map_err(explain)?;
+        for (table, column, former) in choice.former_names {
             slot = slot.former_name(&table, &column, former).map_err(explain)?;
         }
         let slot = self.page_rows.into_iter().fold(slot, Slot::page_rows);
-        let slot = self.earlier.iter().fold(slot, Slot::succeeding);
         Ok(Ok(slot.prev_values(self.wants_prev)))
     }
 }

@@ -4,8 +4,9 @@ use std::io::{self, Write as _};
 
 use kvwatch_postgres::{Error as PostgresError, Mode, Report, SlotReport};
 
-use crate::args::{Install, Remove};
+use crate::args::{Install, KeyColumns, Remove};
 use crate::database::postgres::{choose, explain};
+use crate::database::slot_choice::SlotChoice;
 use crate::error::Error;
 use crate::terminal::{print, say};
 
@@ -85,11 +86,9 @@ pub(super) fn status(connection: &str, tables: &[String]) -> Result<(), Error> {
 }
 
 /// Fails unless the slot has every change, can be consumed, and needs no load.
-pub(super) fn probe(connection: &str, name: &str) -> Result<(), Error> {
-    let mut slots = choose(connection, &[])?
-        .slots()
-        .map_err(explain)?
-        .into_iter();
+pub(super) fn probe(connection: &str, name: &str, columns: &[KeyColumns]) -> Result<(), Error> {
+    let choice = SlotChoice::resolve(connection, name, columns)?.map_err(explain)?;
+    let mut slots = choice.watched.slots().map_err(explain)?.into_iter();
     let slot = slots.find(|slot| slot.name.eq_ignore_ascii_case(name.trim()));
     let slot = slot.ok_or_else(|| {
         format!("slot {name} does not exist: `kvwatch status` without --slot lists the slots")
@@ -102,8 +101,8 @@ pub(super) fn probe(connection: &str, name: &str) -> Result<(), Error> {
     }
     if slot.needs_load {
         return Err(format!(
-            "slot {} needs a load: run the commands above. If its consumer does not own the publication, `status` does not know \
-             its --columns, and knows its column grants only when run as the same role",
+            "slot {} needs a load: run the commands above. If its consumer hides the columns that they name, run `status` with \
+             the consumer's role and --columns instead",
             slot.name
         ).into());
     }

@@ -23,16 +23,21 @@
 //!   retention  the log that the server keeps
 //!   record     the publication's comment
 //!   loaded     the tables as they were at their loads
-//!   copied     the columns of a copy, and which of them are wrong
+//!   today      their columns as they are now
+//!   copied     the columns in which a copy is right
+//!   checked    the check of one copy
 //!   outdated   the tables that need a load since a migration
+//!   difference the reason for such a load
 //! ```
 
 mod access;
+mod checked;
 mod chosen;
 mod consumer;
 mod copied;
 mod cursor;
 mod decoder;
+mod difference;
 mod event;
 mod gap;
 mod identity;
@@ -51,6 +56,7 @@ mod session;
 mod shape;
 mod standby;
 mod state;
+mod today;
 pub(crate) mod upkeep;
 
 use std::sync::Arc;
@@ -109,7 +115,6 @@ impl Slot {
                 page_rows: 10_000,
                 former_names: Vec::new(),
                 stopped_at: Arc::default(),
-                copies: Arc::default(),
             },
         })
     }
@@ -229,13 +234,6 @@ impl Slot {
     #[doc(hidden)]
     pub fn column_names(&self) -> Result<Vec<String>, Error> {
         thread::run(upkeep::column_names(self.plan.detached()))
-    }
-
-    /// Takes over what the consumers of an `earlier` value have learned about migrations, and could not record.
-    #[doc(hidden)]
-    pub fn succeeding(mut self, earlier: &Self) -> Self {
-        self.options.copies = Arc::clone(&earlier.options.copies);
-        self
     }
 
     /// Starts to receive the changes after the last confirmed commit.

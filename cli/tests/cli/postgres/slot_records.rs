@@ -5,10 +5,10 @@ use std::path::Path;
 
 use super::Database;
 
-fn open_sample() -> Database {
+fn open_sample(name: &str) -> Database {
     let database = Database::new("9cf17826", "index");
     let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/formats/samples");
-    database.sql(&fs::read_to_string(samples.join("0.1.0/slot.sql")).unwrap());
+    database.sql(&fs::read_to_string(samples.join("0.1.0").join(name)).unwrap());
     database
 }
 
@@ -22,14 +22,18 @@ fn attempt(database: &Database, subcommand: &str, arguments: &str) -> (Option<i3
 
 #[test]
 fn former_name_keeps_columns_hidden() {
-    let (status, messages) = attempt(&open_sample(), "tail", "--once --columns users=name");
+    let (status, messages) = attempt(
+        &open_sample("slot.sql"),
+        "tail",
+        "--once --columns users=name",
+    );
     assert_eq!(status, Some(1), "{messages}");
     assert!(messages.contains("was installed as users"), "{messages}");
 }
 
 #[test]
 fn only_a_shown_column_needs_a_load() {
-    let database = open_sample();
+    let database = open_sample("slot-shown.sql");
     database.sql("ALTER TABLE users DROP hash; ALTER TABLE users ADD token text DEFAULT 'x'");
     let (status, messages) = attempt(&database, "status", "");
     assert_eq!(status, Some(1), "{messages}");
@@ -39,7 +43,7 @@ fn only_a_shown_column_needs_a_load() {
 
 #[test]
 fn install_reports_a_lost_slot() {
-    let database = open_sample();
+    let database = open_sample("slot.sql");
     database.sql("SELECT pg_drop_replication_slot('index')");
     let (_, messages) = attempt(&database, "install", "");
     assert!(messages.contains("it was gone"), "{messages}");

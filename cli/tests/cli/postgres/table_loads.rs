@@ -73,8 +73,9 @@ fn check_slot(name: &str) {
 
     let words = strings(&expected["words"]);
     let done = run(words[0], &format!("--once {}", words[1..].join(" ")));
-    // The sample's release only warned of a migrated table. Its record proves a default or a lost partition, but no rename.
-    let status = if strings(&expected["files"]).contains(&"migrated.sql") {
+    // The sample's release only warned of a table that needs a load.
+    let needs_load = !strings(&expected["warns of"]).is_empty();
+    let status = if needs_load {
         json!(1)
     } else {
         expected["status"].clone()
@@ -85,8 +86,6 @@ fn check_slot(name: &str) {
     assert_eq!(by_table(&passed), by_table(expected_lines));
     assert_eq!(passed.last(), expected_lines.last());
 
-    // Without the choice of `words`, the copy of a table with a renamed column also lacks the columns that it hid.
-    let needs_load = !strings(&expected["warns of"]).is_empty();
     let done = run("tail", "--once");
     assert_eq!(done.status.success(), !needs_load, "{done:?}");
     assert_eq!(

@@ -9,7 +9,6 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use kvwatch::mirror::pack;
 
-use super::copied::Delivered;
 use super::event::SlotEvent;
 use super::rights::Grant;
 use super::shape::{Column, KeyKind, KeyValues, Relation, Shape, key_values};
@@ -83,7 +82,6 @@ impl Decoder {
                 .get(&column.kind)
                 .copied()
                 .unwrap_or(column.kind),
-            declared: column.kind,
             is_flagged: column.is_flagged,
         });
         let relation = Relation {
@@ -119,12 +117,6 @@ impl Decoder {
         let table = self.tables.get_mut(&oid).ok_or_else(Error::malformed)?;
         table.shape = Some(table.relation.shape(grant)?);
         Ok(())
-    }
-
-    /// The columns that the events of a granted table have.
-    pub(super) fn delivered(&self, oid: u32) -> Delivered {
-        let shape = self.tables.get(&oid).and_then(|table| table.shape.as_ref());
-        shape.map(Shape::delivered).unwrap_or_default()
     }
 
     pub(super) fn describe(&self, oid: u32) -> Option<Described> {

@@ -2,7 +2,7 @@
 //!
 //! A deployment runs `install` unattended, and consumers no longer stop afterwards. Its failure is then the only sign of the gap.
 
-use super::loaded::for_shell;
+use super::difference::for_shell;
 use super::state::{NO_RECORD, SlotName, State, missed};
 use crate::catalog::table::Table;
 use crate::error::Error;

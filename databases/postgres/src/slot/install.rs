@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
+use super::difference::Difference;
 use super::gap;
 use super::load::Request;
-use super::loaded::Difference;
 use super::record::{BEGIN, Order, Record};
 use super::state::{Publication, ServerSlot, SlotName, State};
 use super::upkeep::{drop_slot, warn_of_gap};

@@ -12,7 +12,8 @@ use postgres_protocol::escape::escape_literal;
 use serde::{Deserialize, Serialize};
 
 use super::copied::Copied;
-use super::loaded::{Current, Difference, Keys, Structures};
+use super::difference::Difference;
+use super::loaded::{Current, Keys, Structures};
 use crate::catalog::PREAMBLE;
 use crate::catalog::key::{Preference, key_index};
 use crate::connection::wire::Connection;
@@ -154,10 +155,8 @@ impl Record {
             };
             record.partial.clear();
             record.loaded.clear();
-            let tables = record.read_tables(db).await?;
-            let tables = Vec::from_iter(tables.into_values());
-            record.structures.retain(&tables);
-            for table in tables {
+            record.structures = Structures::default();
+            for table in record.read_tables(db).await?.into_values() {
                 table.note_load(&mut record.loaded, &mut record.structures);
             }
         }

@@ -17,13 +17,14 @@ use postgres_protocol::message::frontend;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, sleep_until, timeout};
 
+use super::checked::Description;
 use super::chosen::FormerName;
 use super::decoder::{Decoder, Described};
 use super::event::SlotEvent;
 use super::load::{Load, Request};
 use super::monitor::{Metrics, SlotMonitor};
 use super::outbox::{Batch, Outbox};
-use super::outdated::{Copies, Outdated};
+use super::outdated::Outdated;
 use super::reader::Reader;
 use super::record::Order;
 use super::retention::{after_freeing, free_log, warn_near_limit};
@@ -56,8 +57,6 @@ pub(super) struct Options {
     pub(super) former_names: Vec<FormerName>,
     /// The table of the change that has stopped an earlier consumer.
     pub(super) stopped_at: Arc<Mutex<Option<Described>>>,
-    /// What an earlier consumer has learned about its copies, and could not record.
-    pub(super) copies: Arc<Mutex<Copies>>,
 }
 
 pub(super) struct Session {
@@ -145,7 +144,7 @@ impl Session {
             has_state,
             load: Load::new(position),
             reader: Reader::default(),
-            outdated: Outdated::new(options.copies),
+            outdated: Outdated::default(),
             page_rows: options.page_rows,
             metrics: watch::Sender::new(Metrics {
                 retained_bytes: slot.retained_bytes,
@@ -297,10 +296,7 @@ impl Session {
             confirmed
         };
         let position = position.min(self.load.note_confirmation(confirmed));
-        // If this session ends before the record is stored, the next one needs the same changes to judge its copies.
-        if !self.outdated.owes_record {
-            self.reported = self.reported.max(position);
-        }
+        self.reported = self.reported.max(position);
         self.stream.confirm(self.reported, wants_reply).await
     }
 
@@ -347,7 +343,6 @@ impl Session {
                         *self.stopped_at.lock() = self.decoder.describe(oid);
                         return Ok(Some(error));
                     }
-                    self.outdated.note_delivery(&self.decoder, &self.state, oid);
                 }
                 let push = |event| self.outbox.push(event, size);
                 let incomplete = self.decoder.change(change, push)?;
@@ -363,7 +358,8 @@ impl Session {
             }
             Message::Relation(relation) => {
                 self.decoder.add_relation(&relation);
-                self.rights.note_description(relation.oid);
+                let described = Description::new(&relation);
+                self.note_description(&described).await?;
             }
             Message::Type { oid, builtin } => self.decoder.add_type(oid, builtin),
             Message::Emitted {
@@ -381,10 +377,6 @@ impl Session {
     }
 
     async fn end_transaction(&mut self, end: u64) -> Result<(), Error> {
-        // Only the stream shows a new column's former name or type, so the record must have the verdict before this commit is confirmed.
-        if self.outdated.has_deliveries() {
-            self.read_state().await?;
-        }
         let ends_page = self.request.is_some();
         if let Some(request) = self.request.take() {
             self.push_page(request, end).await?;

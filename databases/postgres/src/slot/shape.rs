@@ -5,7 +5,6 @@ use serde::Deserialize;
 
 use super::access::{Access, CurrentColumn};
 use super::chosen::Place;
-use super::copied::Delivered;
 use super::identity::{Identity, identify};
 use super::rights::Grant;
 use crate::catalog::name::Name;
@@ -30,9 +29,6 @@ pub(super) struct Column {
     pub(super) name: String,
     /// The oid of its type, or of a domain's base type.
     pub(super) kind: u32,
-    /// The oid of its declared type. Only the stream's descriptions have it.
-    #[serde(skip)]
-    pub(super) declared: u32,
     pub(super) is_flagged: bool,
 }
 
@@ -59,7 +55,6 @@ struct Shown {
     position: usize,
     name: String,
     json_name: String,
-    declared: u32,
 }
 
 impl Relation {
@@ -111,7 +106,6 @@ impl Relation {
             position,
             name: name.to_owned(),
             json_name: serde_json::Value::from(name).to_string(),
-            declared: self.columns[position].declared,
         });
         Ok(Shape {
             prefix: table_prefix(&self.name.in_keys()),
@@ -296,13 +290,6 @@ impl Shape {
         self.kinds.len()
     }
 
-    pub(super) fn delivered(&self) -> Delivered {
-        self.shown
-            .iter()
-            .map(|shown| (shown.name.clone(), shown.declared))
-            .collect()
-    }
-
     pub(super) fn shows(&self, position: usize) -> bool {
         self.shown.iter().any(|shown| shown.position == position)
     }
@@ -347,7 +334,6 @@ impl Shape {
             position,
             name,
             json_name,
-            ..
         } in &self.shown
         {
             if let Datum::Unchanged = data[*position] {

@@ -9,7 +9,8 @@ use std::fmt;
 use postgres_protocol::escape::escape_literal;
 use serde::Deserialize;
 
-use super::loaded::{Current, Difference, for_shell};
+use super::difference::{Difference, for_shell};
+use super::loaded::Current;
 use super::record::{Order, Record};
 use crate::catalog::name::{Name, PUBLIC};
 use crate::catalog::obstacles::IS_SYNCHRONOUS;
@@ -350,10 +351,6 @@ impl State {
 
     pub(super) fn member(&self, oid: u32) -> Option<&Member> {
         self.members().iter().find(|member| member.oid == oid)
-    }
-
-    pub(super) fn table(&self, oid: u32) -> Option<&Current> {
-        self.publication.as_ref()?.tables.get(&oid)
     }
 
     pub(super) fn partial_orders(&self) -> BTreeMap<u32, u64> {

@@ -2,6 +2,7 @@
 //!
 //! A publication is older than its slot, and outlasts it. In between, it is only altered.
 
+use super::checked::Checker;
 use super::outdated::Outdated;
 use super::record::{BEGIN, Order, Record};
 use super::retention::after_freeing;
@@ -41,13 +42,14 @@ pub struct SlotReport {
 
 pub(crate) async fn list(plan: Plan) -> Result<Vec<SlotReport>, Error> {
     let mut db = connect(&plan.config, plan.timeout).await?;
+    let chosen = plan.resolve(&mut db).await?.tables;
     let mut reports = Vec::new();
     for name in SlotName::all(&mut db).await? {
         let state = State::read(&mut db, &name).await?;
         let members = state.members().iter();
         let mut warnings = standby::warnings(&mut db, &name).await?;
         let findings = Outdated::default()
-            .check(&mut db, &state, &name, None)
+            .check(&mut db, &state, &name, Checker::Status(&chosen))
             .await?;
         let needs_load = findings.iter().any(|finding| finding.needs_load);
         warnings.extend(findings.into_iter().map(|finding| finding.advice));

@@ -10,6 +10,7 @@ use super::{CHECK, Session};
 use crate::connection::wire::Connection;
 use crate::error::Error;
 use crate::follow::waiting::pause;
+use crate::slot::checked::{Checker, Description};
 use crate::slot::cursor::{Cursor, Step};
 use crate::slot::event::SlotEvent;
 use crate::slot::load::Request;
@@ -23,18 +24,36 @@ impl Session {
     pub(super) async fn check_loads(&mut self) -> Result<(), Error> {
         let mut findings = self
             .outdated
-            .check(&mut self.db, &self.state, &self.name, Some(&self.rights))
+            .check(
+                &mut self.db,
+                &self.state,
+                &self.name,
+                Checker::Consumer(&self.rights),
+            )
             .await?;
         for finding in &findings {
-            // The first page of a waiting load may still settle it.
-            if !finding.needs_load || finding.order < self.passed {
-                warn_once_per(finding.order, &finding.advice);
-            }
+            warn_once_per(finding.order, &finding.advice);
         }
         findings.retain(|finding| finding.needs_load);
         let advice = findings.into_iter().map(|finding| finding.advice).collect();
         self.metrics
             .send_modify(|metrics| metrics.needed_loads = advice);
+        Ok(())
+    }
+
+    /// Notes the columns of the next changes. They are compared with the copy before those changes can be confirmed.
+    pub(super) async fn note_description(&mut self, described: &Description) -> Result<(), Error> {
+        self.rights.note_description(described.table);
+        let commit = self.decoder.transaction.commit;
+        if self.outdated.accepts(described, commit) {
+            return Ok(());
+        }
+        // The last check may be older than the migration.
+        self.read_state().await?;
+        if !self.outdated.accepts(described, commit) {
+            self.outdated.note_misfit(described.table);
+            self.check_loads().await?;
+        }
         Ok(())
     }
 
@@ -78,9 +97,6 @@ impl Session {
         let mut cursor = match request {
             Request::First => {
                 self.outbox.push(SlotEvent::Reset { commit }, 0);
-                for table in self.tables() {
-                    self.outdated.note_first_page(&self.state, table);
-                }
                 Cursor::default()
             }
             Request::Next(cursor) => cursor,
@@ -92,8 +108,6 @@ impl Session {
             cursor.queued.retain(|table| orders.contains_key(table));
         }
         self.push_rows(&mut cursor).await?;
-        // Only the first change of a shape is compared with the copy, and that change may precede the load.
-        self.decoder.forget_grants();
         let next = cursor.clone().advance(&self.tables()).map(|_| cursor);
         if next.is_none() {
             self.metrics.send_modify(|metrics| metrics.load = None);
@@ -119,7 +133,6 @@ impl Session {
             {
                 self.outbox
                     .push(self.decoder.truncate_named(member.name().in_keys()), 0);
-                self.outdated.note_first_page(&self.state, table);
             }
             let rows = cursor.rows.saturating_add(found.rows.len() as u64);
             match found.next {
