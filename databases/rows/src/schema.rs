@@ -87,7 +87,7 @@ pub struct Column {
     pub is_unique: bool,
     /// The type of the elements, if this is an array of PostgreSQL.
     pub element: Option<Kind>,
-    /// The foreign keys that contain it, as of the last read of the table.
+    /// The foreign keys that contain it. PostgreSQL's follower notices a new one within about 10 seconds.
     pub foreign_keys: Vec<ForeignKey>,
 }
 

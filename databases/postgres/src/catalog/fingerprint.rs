@@ -24,6 +24,21 @@ pub(crate) fn fingerprint<'a>(names: impl Iterator<Item = &'a Name>, edits: Edit
     format!("(SELECT {DIGEST} FROM {})", facts(names, edits))
 }
 
+/// An expression that changes with the unique indexes and foreign keys that a description has. They change no row, so they are
+/// no part of a fingerprint, which would restart a read.
+pub(crate) fn constraints<'a>(names: impl Iterator<Item = &'a Name>) -> String {
+    let roots = Vec::from_iter(names.map(Name::oid)).join(", ");
+    format!(
+        "(WITH tables(roots) AS MATERIALIZED (SELECT ARRAY[{roots}]), foreign_keys AS (
+            SELECT conrelid, conkey, confrelid FROM pg_constraint, tables WHERE conrelid = ANY(roots) AND contype = 'f'
+        ) SELECT coalesce({DIGEST}, '') FROM (
+            SELECT conrelid, (conkey, confrelid)::text FROM foreign_keys
+            UNION ALL SELECT indrelid, (indkey, indisvalid)::text FROM pg_index, tables
+                WHERE indrelid = ANY(roots || ARRAY(SELECT confrelid FROM foreign_keys)) AND indisunique
+        ) facts(oid, fact))"
+    )
+}
+
 const DIGEST: &str = "encode(sha256(convert_to(
     string_agg(concat(oid, fact), '' ORDER BY oid, fact COLLATE \"C\"), getdatabaseencoding())), 'hex')";
 
@@ -58,8 +73,7 @@ impl Parts {
 }
 
 /// An item for `FROM`, with each `fact` and the `oid` that it concerns. Partitions have the columns, the key and the
-/// rights of their table. The oid is 0 for [shared](Parts::shared) facts, and 1 for facts that only renew the description:
-/// the labels of enums, and the unique indexes and foreign keys that its readers check rules against.
+/// rights of their table. The oid is 0 for [shared](Parts::shared) facts, and 1 for the labels of enums.
 fn facts<'a>(names: impl Iterator<Item = &'a Name>, edits: Edits) -> String {
     let roots = Vec::from_iter(names.map(Name::oid)).join(", ");
     let (of_table, of_column) = match edits {
@@ -99,10 +113,6 @@ fn facts<'a>(names: impl Iterator<Item = &'a Name>, edits: Edits) -> String {
             ARRAY(SELECT (r.oid, p.xmin) FROM pg_publication_rel r JOIN pg_publication p ON p.oid = prpubid
                 WHERE prrelid = ANY(roots) AND starts_with(pubname, '{PREFIX}') ORDER BY r.oid))::text FROM tables, types
         UNION ALL SELECT 1, (oid, xmin)::text FROM pg_enum, types WHERE enumtypid = ANY(type_oids)
-        UNION ALL SELECT 1, (indrelid, indkey)::text FROM pg_index, tables
-            WHERE indrelid = ANY(roots) AND indisunique AND indisvalid AND NOT indisprimary
-        UNION ALL SELECT 1, (conrelid, conkey, confrelid)::text FROM pg_constraint, tables
-            WHERE conrelid = ANY(roots) AND contype = 'f' AND conparentid = 0
         UNION ALL SELECT oid, (link, (SELECT ROW({of_table}) FROM pg_class c WHERE c.oid = tree.oid))::text
             FROM tree WHERE oid IS NOT NULL
         UNION ALL SELECT attrelid, (attnum, {of_column}, has_column_privilege(attrelid, attnum, 'SELECT'),

@@ -86,6 +86,7 @@ async fn follow_slot(
             covered: Visible::default(),
             pace: CheckPace::new(Instant::now()),
             checked: Instant::now(),
+            constraints_checked: Instant::now(),
             probes: Probes::default(),
             flushed: 0,
         };
@@ -112,6 +113,7 @@ struct Streaming<'a> {
     covered: Visible,
     pace: CheckPace,
     checked: Instant,
+    constraints_checked: Instant,
     /// The flushed positions that the published rows have not passed yet.
     probes: Probes<u64>,
     /// The position of the newest probe.
@@ -211,7 +213,9 @@ impl Streaming<'_> {
         let now = loop {
             if let Some(now) = self.check(&transactions, needs_probe).await? {
                 self.drop_loaded(&mut transactions, &now);
-                if self.description().doubts(&transactions, &now).is_empty() {
+                if self.description().doubts(&transactions, &now).is_empty()
+                    && !self.has_new_constraints().await?
+                {
                     break now;
                 }
             }
