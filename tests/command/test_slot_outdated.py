@@ -169,7 +169,7 @@ class WrongCopyTest(Probed, OutdatedTest):
         self.execute("ALTER TABLE events ADD note text")
         self.drain(url=self.reader)
         self.assertIn("while it is empty", self.messages)
-        self.assertIn("while it is empty", self.probe(url=self.monitor))
+        self.assertIn("while it is empty", self.probe())
         self.execute("UPDATE events SET note = 'x'")
         self.drain(url=self.reader, status=1)
         self.probe(status=1)
@@ -179,6 +179,24 @@ class WrongCopyTest(Probed, OutdatedTest):
         self.drain(url=self.reader, status=1)
         self.execute("ALTER TABLE events RENAME note TO remark")
         self.drain(url=self.reader, status=1)
+        self.probe(url=self.reader, status=1)
+
+    def test_monitor_without_rights_fails_for_a_rewrite(self):
+        self.execute("GRANT SELECT ON events TO reader; ALTER TABLE events ADD uid uuid DEFAULT gen_random_uuid()")
+        self.erase_columns()
+        self.probe(url=self.monitor, status=1)
+
+    def test_locked_searches_end_no_stream(self):
+        self.configure("wal_sender_timeout", "5s")
+        names = ["a", "b", "c", "d"]
+        self.execute("".join(f"CREATE TABLE {name}(id integer PRIMARY KEY);" for name in names))
+        self.load(*names)
+        self.drain()
+        self.execute("".join(f"ALTER TABLE {name} ADD lang text DEFAULT 'en';" for name in names) + "INSERT INTO events VALUES(11)")
+        with psycopg.connect(self.url) as migration:
+            migration.execute(f"LOCK {', '.join(names)}")
+            self.assertEqual(summary(self.drain(status=1)), ["put events/11"])
+        self.assertEqual(self.probe(status=1).count("--load"), 4)
 
     def test_narrow_grants_of_a_monitor_hide_nothing(self):
         self.execute("GRANT SELECT(id) ON events TO monitor; ALTER TABLE events ADD lang text DEFAULT 'en'")
@@ -246,16 +264,6 @@ class CorrectCopyTest(OutdatedTest):
         self.load("events")
         self.assert_passes()
 
-    def test_locked_search_is_repeated(self):
-        self.execute("ALTER TABLE events ADD note text")
-        self.execute("VACUUM FULL events")
-        with psycopg.connect(self.url) as migration:
-            migration.execute("LOCK events")
-            run = self.consume("cat")
-            run.says('column "note"')
-        eventually(lambda: self.shown() == 4)
-        self.probe()
-
     def test_one_refusal_does_not_end_recording(self):
         self.execute("""CREATE SEQUENCE attempts; CREATE FUNCTION fail_once() RETURNS event_trigger LANGUAGE plpgsql
                 AS 'BEGIN IF nextval(''public.attempts'') = 1 THEN RAISE disk_full; END IF; END';
@@ -299,6 +307,8 @@ class CorrectCopyTest(OutdatedTest):
         self.assert_passes(CHOICE)
 
     def test_new_column_without_a_grant_passes(self):
+        self.execute("ALTER TABLE events ADD token text DEFAULT 'x'")
+        self.probe(url=self.reader)
         self.load("events")
         self.drain(url=self.reader)
         self.execute("ALTER TABLE events ADD secret text DEFAULT 'x'")
@@ -320,6 +330,8 @@ class CorrectCopyTest(OutdatedTest):
         for url in [self.url, self.reader]:
             self.kvwatch("status", url, "--slot=mail", CHOICE)
             self.kvwatch("status", url, "--slot=mail", "--columns=Body,Secret", status=1)
+        self.assertIn("secert", self.kvwatch("status", self.url, "--slot=mail", "--columns=body,secert", status=1))
+        self.kvwatch("status", self.url, "--slot=mail", "--columns=events=secret", CHOICE, status=1)
 
     def test_locked_record_delays_no_confirmation(self):
         self.execute("ALTER TABLE events ADD note text; UPDATE events SET note = 'x'")

@@ -89,6 +89,11 @@ pub(super) fn status(connection: &str, tables: &[String]) -> Result<(), Error> {
 pub(super) fn probe(connection: &str, name: &str, columns: &[KeyColumns]) -> Result<(), Error> {
     let choice = SlotChoice::resolve(connection, name, columns)?.map_err(explain)?;
     let mut slots = choice.watched.slots().map_err(explain)?.into_iter();
+    if !columns.is_empty() {
+        // A misspelled column would count as hidden.
+        let slot = choice.watched.slot(name);
+        slot.and_then(|slot| slot.column_names()).map_err(explain)?;
+    }
     let slot = slots.find(|slot| slot.name.eq_ignore_ascii_case(name.trim()));
     let slot = slot.ok_or_else(|| {
         format!("slot {name} does not exist: `kvwatch status` without --slot lists the slots")
@@ -101,8 +106,8 @@ pub(super) fn probe(connection: &str, name: &str, columns: &[KeyColumns]) -> Res
     }
     if slot.needs_load {
         return Err(format!(
-            "slot {} needs a load: run the commands above. If its consumer hides the columns that they name, run `status` with \
-             the consumer's role and --columns instead",
+            "slot {} needs a load: run the commands above. If they name a column that is empty or hidden, first run `status` \
+             with the consumer's role and --columns",
             slot.name
         ).into());
     }

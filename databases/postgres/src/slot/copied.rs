@@ -8,8 +8,8 @@
 //! | any | a search finds the column empty |
 //! | is new since the consumer's last check | the catalog shows neither a default for old rows nor a rewrite. The consumer shows every column, and compares the columns of each change with today's |
 //!
-//! The second proof saves the search, and allows values that have arrived as changes. It needs the result of the last check.
-//! Without that result, only the first proof counts, so a forgotten check can cost a needless load, but hides no addition.
+//! The second proof saves the search, and allows values that have arrived as changes. It needs the result of the last check,
+//! and that no other consumer has confirmed changes since. Without that result, only the first proof counts.
 
 use std::collections::BTreeSet;
 
@@ -84,12 +84,14 @@ impl Copied {
         (!self.labels.is_subset(&all.labels)).then_some(Difference::Labels)
     }
 
-    /// Whether the catalog suggests that rows have values in an addition which no change has delivered.
-    pub(super) fn suspects(&self, today: &Today, addition: &Column) -> bool {
-        // The column was hidden, or was generated until `DROP EXPRESSION`.
-        let is_old = addition.number <= self.last_number;
+    /// Whether the catalog proves that each value of an addition comes as a change, if the consumer still shows every column.
+    pub(super) fn has_all_values_of(&self, today: &Today, addition: &Column) -> bool {
+        // An older column was hidden, or was generated until `DROP EXPRESSION`.
+        let is_new = addition.number > self.last_number;
         // A rewrite stores a volatile default or an identity, and it also clears `atthasmissing`.
         let is_rewritten = !today.files.is_subset(&self.files);
-        addition.has_missing || is_old || is_rewritten
+        // A change does not tell whether its value was a label that has been renamed since.
+        let is_enum = !addition.labels.is_empty();
+        self.shows_all && is_new && !addition.has_missing && !is_rewritten && !is_enum
     }
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use kvwatch::Backoff;
 
-use super::checked::{Checked, Checker, Description};
+use super::checked::{Checked, Checker, Description, judge};
 use super::difference::{Difference, load_command};
 use super::record::{CopyNote, Record};
 use super::state::{Member, Publication, SlotName, State};
@@ -52,8 +52,7 @@ impl Outdated {
             return Ok(Vec::new());
         };
         self.update(db, publication, record, checker).await?;
-        let is_consumer = matches!(checker, Checker::Consumer(_));
-        if is_consumer && publication.is_own {
+        if matches!(checker, Checker::Consumer(_)) && publication.is_own {
             self.record(db, publication, record, slot).await?;
         }
 
@@ -63,19 +62,14 @@ impl Outdated {
                 continue;
             };
             let checked = self.tables.get(&member.oid);
-            let difference = record.difference(table).or_else(|| checked?.difference());
-            let is_recorded = if is_consumer {
-                publication.is_own
-            } else {
-                record.structures.copied(table).is_some()
-            };
-            let addition = checked.and_then(|checked| checked.addition.as_ref());
+            let difference = record
+                .difference(table)
+                .or_else(|| checked?.copied.wrong.clone());
+            let unrecorded = checked.and_then(|checked| checked.unrecorded.as_ref());
             let needs_load = difference.is_some();
-            let advice = match (difference, addition) {
+            let advice = match (difference, unrecorded) {
                 (Some(difference), _) => difference.advice(&member.name(), slot),
-                (None, Some(column)) if !is_recorded => {
-                    explain_unrecorded(member, column, publication, slot)
-                }
+                (None, Some(column)) => explain_unrecorded(member, column, publication, slot),
                 _ => continue,
             };
             findings.push(Finding {
@@ -100,7 +94,7 @@ impl Outdated {
         });
         let mut changed = Vec::new();
         for (oid, table) in &publication.tables {
-            let stamp = self.tables.get(oid).and_then(|checked| checked.stamp);
+            let stamp = self.tables.get(oid).map(|checked| checked.stamp);
             if stamp != Some(table.stamp) && record.structures.get(table).is_some() {
                 changed.push(*oid);
             }
@@ -121,14 +115,25 @@ impl Outdated {
                 continue;
             };
             let kept = self.tables.remove(&member.oid);
-            // A consumer that cannot record must not trust the record, which lacks its earlier checks.
-            let is_trusted = publication.is_own || matches!(checker, Checker::Status(_));
+            // A consumer that cannot record must not trust the record, which lacks its earlier checks. Nor does `status` if it
+            // runs as such a consumer's role.
+            let is_trusted = publication.is_own || !today.is_for_this_role;
             let recorded = load.copied.clone().filter(|_| is_trusted);
-            let earlier = kept.and_then(|checked| checked.copied).or(recorded);
-            let mut checked = Checked::new(order, today, earlier);
-            if checked.judge(db, member, today, load, checker).await? {
-                checked.stamp = Some(table.stamp);
-            }
+            let is_recorded = match checker {
+                Checker::Consumer(_) => publication.is_own,
+                Checker::Status(_) => recorded.is_some(),
+            };
+            let earlier = kept.map(|checked| checked.copied).or(recorded);
+            let shown = checker.shown(member, today, earlier.as_ref());
+            let known = earlier.unwrap_or_else(|| load.first_copy(today));
+            let (copied, addition) = judge(db, member, today, known, &shown).await?;
+            let checked = Checked {
+                order,
+                stamp: table.stamp,
+                copied,
+                unrecorded: addition.filter(|_| !is_recorded),
+                columns: today.columns.clone(),
+            };
             self.tables.insert(member.oid, checked);
         }
         Ok(())
@@ -143,9 +148,8 @@ impl Outdated {
 
     /// Notes changes that are not [accepted](Self::accepts).
     pub(super) fn note_misfit(&mut self, table: u32) {
-        let checked = self.tables.get_mut(&table);
-        if let Some(copied) = checked.and_then(|checked| checked.copied.as_mut()) {
-            copied.wrong = Some(Difference::Columns);
+        if let Some(checked) = self.tables.get_mut(&table) {
+            checked.copied.wrong = Some(Difference::Columns);
         }
     }
 
@@ -160,13 +164,11 @@ impl Outdated {
         let mut notes = Vec::new();
         for (oid, checked) in &self.tables {
             let table = &publication.tables[oid];
-            if let Some(copied) = &checked.copied
-                && Some(copied) != record.structures.copied(table)
-            {
+            if Some(&checked.copied) != record.structures.copied(table) {
                 notes.push(CopyNote {
                     table,
                     order: checked.order,
-                    copied: copied.clone(),
+                    copied: checked.copied.clone(),
                 });
             }
         }

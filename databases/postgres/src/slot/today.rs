@@ -12,8 +12,7 @@ use crate::connection::wire::Connection;
 use crate::error::Error;
 
 /// A consumer delivers no changes during a search. With row security, the search fails instead of missing rows.
-const SEARCH_LIMITS: &str = "SET LOCAL statement_timeout = '2s'; SET LOCAL lock_timeout = '100ms'; SET LOCAL row_security = off;";
-const QUERY_CANCELED: &str = "57014";
+const SEARCH_LIMITS: &str = "SET LOCAL statement_timeout = '2s'; SET LOCAL row_security = off;";
 
 /// Whether the stream of a row of `pg_publication_rel` has the column of a row of `pg_attribute`.
 pub(super) const IS_STREAMED: &str =
@@ -52,7 +51,7 @@ pub(super) fn labels(condition: &str) -> String {
 pub(super) enum Readers {
     /// A consumer's own role.
     ThisRole,
-    /// The roles that may replicate, except owners of the publication. If this role is such a role, only it counts.
+    /// The roles that may replicate, except owners of the publication. If this role is such a role and may read the table, only it counts.
     PossibleConsumers,
 }
 
@@ -67,6 +66,8 @@ pub(super) struct Today {
     pub(super) last_dropped: u16,
     /// The files that rewrites have made for the table and its partitions.
     pub(super) files: BTreeSet<u32>,
+    /// Whether the [`Readers`] are this role alone.
+    pub(super) is_for_this_role: bool,
 }
 
 #[derive(Clone, Deserialize)]
@@ -109,23 +110,23 @@ impl Today {
         };
         let key_index = key_index("prrelid", &Preference::default());
         let labels = labels(&format!("t.oid = atttypid AND atttypid >= {FIRST_OWN_OID}"));
-        // One snapshot must show both the columns and the files. `OFFSET 0` makes the server evaluate a subquery once per table.
+        // One snapshot must show both the columns and the files.
         let sql = format!(
             "{PREAMBLE} WITH candidates AS MATERIALIZED (
                 SELECT r.oid, rolname = current_user AS is_own FROM pg_roles r, pg_publication p WHERE p.oid = {publication} AND {is_candidate}
-            ) SELECT json_build_object('oid', prrelid::int8, 'last_number', c.relnatts, 'files', {FILES},
+            ) SELECT json_build_object('oid', prrelid::int8, 'last_number', c.relnatts, 'files', {FILES}, 'is_for_this_role', own IS NOT NULL,
                 'last_dropped', (SELECT coalesce(max(attnum), 0) FROM pg_attribute WHERE attrelid = prrelid AND attisdropped),
                 'columns', ARRAY(SELECT json_build_object('name', attname, 'number', attnum, 'kind', atttypid::int8,
                     'hash', hashtext({DEFINITION}::text COLLATE \"C\"), 'hash_so_far', {COLUMNS_HASH}, 'labels', {labels},
                     'is_key', (attnum = ANY(key)) IS TRUE, 'has_missing', attname = ANY(defaulted),
-                    'is_denied', (SELECT bool_or(has_column_privilege(reader, attrelid, attnum, 'SELECT')) FROM unnest(readers) reader) IS FALSE)
+                    'is_denied', (SELECT bool_or(has_column_privilege(reader, attrelid, attnum, 'SELECT')) FROM unnest(coalesce(own, readers)) reader) IS FALSE)
                     FROM (SELECT *, array_agg({DEFINITION}) OVER (ORDER BY attnum) AS columns FROM pg_attribute WHERE {IS_STREAMED}) so_far
                     ORDER BY attnum))
             FROM pg_publication_rel JOIN pg_class c ON c.oid = prrelid LEFT JOIN LATERAL {key_index} key_index ON true, {TREE}, LATERAL (
                 SELECT ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = ANY(tree) AND attnum > 0 AND atthasmissing),
-                    ARRAY(SELECT oid FROM candidates WHERE has_any_column_privilege(oid, prrelid, 'SELECT')
-                        AND is_own = (SELECT bool_or(is_own) FROM candidates)) OFFSET 0
-            ) traits(defaulted, readers) WHERE prpubid = {publication} AND prrelid = ANY('{{{tables}}}')"
+                    array_agg(oid), array_agg(oid) FILTER (WHERE is_own)
+                FROM candidates WHERE has_any_column_privilege(oid, prrelid, 'SELECT')
+            ) traits(defaulted, readers, own) WHERE prpubid = {publication} AND prrelid = ANY('{{{tables}}}')"
         );
         let mut read = BTreeMap::new();
         for [json] in db.query(&sql).await? {
@@ -136,31 +137,23 @@ impl Today {
     }
 }
 
-pub(super) enum Search {
-    /// The column is `NULL` in every row.
-    Empty,
-    /// The column has a value, or the table is too large to tell.
-    Filled,
-    /// The table is locked, or this role may not read it.
-    Impossible,
-}
-
-pub(super) async fn search(
+/// Whether a search proves that a column is `NULL` in every row. A large table, a long lock or a missing right prevents that.
+pub(super) async fn is_empty(
     db: &mut Connection,
     table: &Name,
     column: &Column,
-) -> Result<Search, Error> {
-    // Unlike `IS NOT NULL`, this function also finds a composite value with a `NULL` field.
+) -> Result<bool, Error> {
+    // With a stricter isolation, a table would look empty after a rewrite for whose lock the search has waited.
+    // Unlike `IS NOT NULL`, `num_nonnulls` also finds a composite value with a `NULL` field.
     let sql = format!(
-        "{PREAMBLE} {SEARCH_LIMITS} SELECT EXISTS(SELECT FROM {} WHERE num_nonnulls({}) = 1)",
+        "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; {PREAMBLE} {SEARCH_LIMITS}
+        SELECT EXISTS(SELECT FROM {} WHERE num_nonnulls({}) = 1)",
         table.sql(),
         escape_identifier(&column.name)
     );
     match db.query_one(&sql).await {
-        Ok([exists]) if exists == "f" => Ok(Search::Empty),
-        Ok(_) => Ok(Search::Filled),
-        Err(error) if error.code() == QUERY_CANCELED => Ok(Search::Filled),
-        Err(Error::Server { .. }) => Ok(Search::Impossible),
+        Ok([exists]) => Ok(exists == "f"),
+        Err(Error::Server { .. }) => Ok(false),
         Err(error) => Err(error),
     }
 }

@@ -76,8 +76,9 @@ pub(crate) async fn list(plan: Plan) -> Result<Vec<SlotReport>, Error> {
 
 pub(super) async fn column_names(plan: Plan) -> Result<Vec<String>, Error> {
     let mut db = connect(&plan.config, plan.timeout).await?;
-    let chosen = plan.resolve(&mut db).await?.tables;
-    let tables = describe_for_slot(&mut db, &chosen).await?;
+    let plan = plan.resolve(&mut db).await?;
+    plan.require_single_lists()?;
+    let tables = describe_for_slot(&mut db, &plan.tables).await?;
     let columns = tables.into_iter().flat_map(|table| table.columns);
     Ok(columns.map(|column| column.name).collect())
 }

@@ -22,15 +22,12 @@ use crate::warning::{warn_once, warn_once_per};
 impl Session {
     /// Tells the monitor which tables need a load, and warns once per table and load.
     pub(super) async fn check_loads(&mut self) -> Result<(), Error> {
-        let mut findings = self
-            .outdated
-            .check(
-                &mut self.db,
-                &self.state,
-                &self.name,
-                Checker::Consumer(&self.rights),
-            )
-            .await?;
+        let checker = Checker::Consumer(&self.rights);
+        // The searches of many tables can take longer than `wal_sender_timeout`.
+        let mut findings = tokio::select! {
+            findings = self.outdated.check(&mut self.db, &self.state, &self.name, checker) => findings?,
+            Err(error) = keep_alive(&mut self.stream, self.reported) => return Err(error),
+        };
         for finding in &findings {
             warn_once_per(finding.order, &finding.advice);
         }
