@@ -5,7 +5,7 @@ import re
 import shlex
 
 import psycopg
-from processes import eventually
+from processes import KVWATCH, eventually
 from slots import summary
 from test_probe import Probed
 from test_slot_reload import ReloadTest
@@ -210,6 +210,8 @@ class WrongCopyTest(Probed, OutdatedTest):
         self.drain(CHOICE)
         self.drain(f"{CHOICE},ssn", status=1)
         self.probe(status=1)
+        self.execute("GRANT SELECT ON events TO reader")
+        self.probe(status=1, url=self.reader)
 
     def test_hidden_default_fails_once_it_is_granted(self):
         self.load("events")
@@ -252,6 +254,37 @@ class WrongCopyTest(Probed, OutdatedTest):
 
 
 class CorrectCopyTest(OutdatedTest):
+    def test_brief_revocation_passes(self):
+        self.load("events")
+        self.drain(url=self.reader)
+        tail = self.start(KVWATCH, "tail", self.reader, "--slot=mail")
+        tail.line()
+        tail.says("watching slot")
+        self.execute("REVOKE ALL ON events FROM reader")
+        self.await_two_checks()
+        self.execute("GRANT SELECT(id, body) ON events TO reader; INSERT INTO events VALUES(11)")
+        self.assertIn("events/11", tail.line())
+        self.assertNotIn("differs", "".join(tail.messages))
+
+    def await_two_checks(self):
+        """Each check confirms the log that the stream has passed."""
+        for _ in range(2):
+            end = self.execute("INSERT INTO notes SELECT max(id) + 1 FROM notes RETURNING pg_current_wal_insert_lsn()")
+            eventually(lambda end=end: self.slot(f"confirmed_flush_lsn > '{end}'"))
+
+    def test_search_ignores_the_servers_lock_timeout(self):
+        self.execute("GRANT SELECT ON events TO reader; ALTER TABLE events ADD note text")
+        self.erase_columns()
+        self.configure("lock_timeout", "1ms")
+        with psycopg.connect(self.url) as migration:
+            migration.execute("SET lock_timeout = 0; LOCK events")
+            status = self.start(KVWATCH, "status", self.url, "--slot=mail")
+            # The server itself waits, so that a busy machine does not use up the time of the search.
+            migration.execute("""DO 'BEGIN FOR i IN 1..2000 LOOP PERFORM pg_sleep(0.01);
+                EXIT WHEN EXISTS(SELECT FROM pg_locks WHERE NOT granted AND waitstart < clock_timestamp() - interval ''20ms''); END LOOP; END';
+                COMMIT""")
+        self.assertEqual(status.wait(), 0, status.messages)
+
     def test_earlier_record_passes_harmless_columns(self):
         for migration, flags in [("ADD note text", []), ("ADD secret text DEFAULT 'x'", [CHOICE])]:
             self.erase_columns()

@@ -107,7 +107,7 @@ pub(super) fn probe(connection: &str, name: &str, columns: &[KeyColumns]) -> Res
     if slot.needs_load {
         return Err(format!(
             "slot {} needs a load: run the commands above. If they name a column that is empty or hidden, first run `status` \
-             with the consumer's role and --columns",
+             with the consumer's role and --columns: no load is needed if that succeeds",
             slot.name
         ).into());
     }

@@ -81,7 +81,7 @@ impl Current {
     ) -> Result<Vec<Self>, Error> {
         let key_index = key_index("prrelid", &Preference::default());
         let labels = labels("t.oid = ANY(own_types)");
-        // A wider integer or text keeps its keys.
+        // A wider integer or text keeps its keys. The right to a whole table is cheaper to test than that to each column.
         let sql = format!(
             "{PREAMBLE} SELECT json_build_object('membership', r.oid::int8, 'oid', prrelid::int8, 'key', concat(prrelid::regclass, ARRAY(
                 SELECT concat(attnum, CASE WHEN atttypid = ANY('{{int2,int4,int8}}'::regtype[]) THEN 'integer'
@@ -92,7 +92,8 @@ impl Current {
                 'stamp', hashtextextended(ROW(hash, labels, denied, c.relnatts, {FILES})::text COLLATE \"C\", 0))
             FROM pg_publication_rel r JOIN pg_class c ON c.oid = prrelid LEFT JOIN LATERAL {key_index} key_index ON true, {TREE}, LATERAL (
                 SELECT array_agg({DEFINITION} ORDER BY attnum), array_agg(atttypid) FILTER (WHERE atttypid >= {FIRST_OWN_OID}),
-                    array_agg(attnum) FILTER (WHERE NOT has_column_privilege(attrelid, attnum, 'SELECT'))
+                    array_agg(attnum) FILTER (WHERE NOT ((SELECT has_table_privilege(prrelid, 'SELECT'))
+                        OR has_column_privilege(attrelid, attnum, 'SELECT')))
                 FROM pg_attribute WHERE {IS_STREAMED}
             ) streamed(columns, own_types, denied), LATERAL (SELECT {COLUMNS_HASH}, {labels} OFFSET 0) hashes(hash, labels)
             WHERE prpubid = {publication}"

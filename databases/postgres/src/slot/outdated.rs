@@ -11,8 +11,9 @@ use kvwatch::Backoff;
 use super::checked::{Checked, Checker, Description, judge};
 use super::difference::{Difference, load_command};
 use super::record::{CopyNote, Record};
-use super::state::{Member, Publication, SlotName, State};
+use super::state::{Publication, SlotName, State};
 use super::today::{Readers, Today};
+use crate::catalog::name::Name;
 use crate::connection::wire::Connection;
 use crate::error::Error;
 use crate::warning::warn_once;
@@ -69,7 +70,7 @@ impl Outdated {
             let needs_load = difference.is_some();
             let advice = match (difference, unrecorded) {
                 (Some(difference), _) => difference.advice(&member.name(), slot),
-                (None, Some(column)) => explain_unrecorded(member, column, publication, slot),
+                (None, Some(column)) => explain_unrecorded(&member.name(), column, slot),
                 _ => continue,
             };
             findings.push(Finding {
@@ -108,6 +109,10 @@ impl Outdated {
             let Some(today) = todays.get(&member.oid) else {
                 continue;
             };
+            // Without any right to the table, a consumer delivers nothing of it, and cannot tell which columns are hidden.
+            if matches!(checker, Checker::Consumer(_)) && !today.is_for_this_role {
+                continue;
+            }
             let table = &publication.tables[&member.oid];
             let (Some(load), Some(order)) =
                 (record.structures.get(table), record.ordered_at(member.oid))
@@ -116,9 +121,12 @@ impl Outdated {
             };
             let kept = self.tables.remove(&member.oid);
             // A consumer that cannot record must not trust the record, which lacks its earlier checks. Nor does `status` if it
-            // runs as such a consumer's role.
+            // runs as such a consumer's role. A copy that is recorded as wrong stays wrong for every role.
             let is_trusted = publication.is_own || !today.is_for_this_role;
-            let recorded = load.copied.clone().filter(|_| is_trusted);
+            let recorded = load
+                .copied
+                .clone()
+                .filter(|copied| is_trusted || copied.wrong.is_some());
             let is_recorded = match checker {
                 Checker::Consumer(_) => publication.is_own,
                 Checker::Status(_) => recorded.is_some(),
@@ -192,17 +200,10 @@ impl Outdated {
     }
 }
 
-fn explain_unrecorded(
-    member: &Member,
-    column: &str,
-    publication: &Publication,
-    slot: &SlotName,
-) -> String {
-    let table = member.name();
+fn explain_unrecorded(table: &Name, column: &str, slot: &SlotName) -> String {
     format!(
-        "table {table} has the new column {column:?}, which needs no load while it is empty. Once it has a value, the checks fail \
-         until you run `{}`. A consumer that runs as role {} before then avoids that load",
-        load_command(&table, slot),
-        publication.owner
+        "table {table} has the new column {column:?}, which needs no load while it is empty. If it has a value before a consumer has \
+         recorded it, `status` and each new consumer fail their checks until you run `{}`",
+        load_command(table, slot)
     )
 }

@@ -12,7 +12,8 @@ use crate::connection::wire::Connection;
 use crate::error::Error;
 
 /// A consumer delivers no changes during a search. With row security, the search fails instead of missing rows.
-const SEARCH_LIMITS: &str = "SET LOCAL statement_timeout = '2s'; SET LOCAL row_security = off;";
+const SEARCH_LIMITS: &str =
+    "SET LOCAL statement_timeout = '2s'; SET LOCAL lock_timeout = 0; SET LOCAL row_security = off;";
 
 /// Whether the stream of a row of `pg_publication_rel` has the column of a row of `pg_attribute`.
 pub(super) const IS_STREAMED: &str =
