@@ -334,7 +334,8 @@ impl Builder {
     ///
     /// Without inline dispatch, events pile up while the dispatcher is delayed,
     /// and can then overflow the queue of even a fast watcher. Size the history for all events of a full publisher's
-    /// queue: 4096 calls of 5 changes each need 20,480 events.
+    /// queue: 4096 calls of 5 changes each need 20,480 events. The history does not help a watcher with
+    /// `Overflow::Cancel`. Give it the `capacity` and `capacity_bytes` for those events, or keep inline dispatch on.
     ///
     /// Wakers must return promptly either way. Without inline dispatch, a blocking waker delays the dispatcher, and
     /// publishing continues until the publisher's queue is full.
