@@ -1,6 +1,7 @@
 """Headless Chromium, shared by all tests."""
 
 import atexit
+import contextlib
 import functools
 import os
 import shutil
@@ -33,3 +34,19 @@ def browser():
 def run(code, *arguments):
     """Runs the body of an async function in the page. It gets the arguments as `args`."""
     return browser().execute_script(f"return (async (...args) => {{ {code} }})(...arguments)", *arguments)
+
+
+def center(selector):
+    """Returns the position of an element in the window."""
+    return run("const { x, y, width, height } = document.querySelector(args[0]).getBoundingClientRect(); return { x: x + width / 2, y: y + height / 2 }", selector)
+
+
+@contextlib.contextmanager
+def clicking(position, count=1):
+    """Holds the mouse button down during the block. `count` is 2 for the second click of a double click."""
+    event = position | {"button": "left", "clickCount": count}
+    browser().execute_cdp_cmd("Input.dispatchMouseEvent", event | {"type": "mousePressed"})
+    try:
+        yield
+    finally:
+        browser().execute_cdp_cmd("Input.dispatchMouseEvent", event | {"type": "mouseReleased"})

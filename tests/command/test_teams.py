@@ -5,7 +5,7 @@ import shlex
 import sys
 import time
 
-from browser import browser, run
+from browser import browser, center, clicking, run
 from cluster import Cluster
 from processes import KVWATCH, CommandTest, eventually, free_port
 from provider import ISSUER, Provider, jwks, key
@@ -141,14 +141,40 @@ class ExampleTest(CommandTest):
         for selector, left in [(".tasks button", "Rake Sow Eve fay gus"), (".team li:nth-child(2) button", "Rake Sow Eve gus")]:
             # Equal widths put the next item's button under the pointer.
             script("document.head.append(Object.assign(document.createElement('style'), { textContent: 'li span { display: inline-block; width: 5em }' }))")
-            x, y = script("const { x, y } = document.querySelector(arguments[0]).getBoundingClientRect(); return [x + 5, y + 5]", selector)
+            position = center(selector)
             for count in [1, 2]:
-                for kind in ["mousePressed", "mouseReleased"]:
-                    browser().execute_cdp_cmd("Input.dispatchMouseEvent", {"type": kind, "x": x, "y": y, "button": "left", "clickCount": count})
+                with clicking(position, count):
+                    pass
                 self.expect_items(*left.split())
         # Writes go out in order, so this one follows any write of a second click.
         self.enter("invite", "hal")
         self.expect_items("Rake", "Sow", "Eve", "gus", "hal")
+
+    def test_a_change_during_a_click_keeps_it(self):
+        project = self.open_garden()
+        self.enter("add", "Dig")
+        self.enter("invite", "fay")
+        self.expect_items("Dig", "Eve", "fay")
+        with clicking(center(".tasks button")):
+            self.post("invite", "fay", project, "gus")
+            self.expect_items("Dig", "Eve", "fay", "gus")
+        self.expect_items("Eve", "fay", "gus")
+        with clicking(center(".team li:nth-child(2) button")):
+            self.post("remove", "fay", project, "gus")
+            self.expect_items("Eve", "fay")
+        self.expect_items("Eve")
+
+    def test_a_button_keeps_the_focus_during_changes(self):
+        project = self.open_garden()
+        self.enter("invite", "fay")
+        self.expect_items("Eve", "fay")
+        script("document.querySelector('.team li:nth-child(2) button').focus()")
+        self.post("invite", "eve", project, "bob")
+        # Fay's first visit gives her a name.
+        run("await fetch('/?user=fay')")
+        self.expect_items("bob", "Eve", "Fay")
+        self.assertEqual(script("return [...document.querySelectorAll('.team span')].map((name) => name.textContent)"), ["bob", "Eve", "Fay"])
+        self.assertEqual(script("return document.activeElement.previousSibling?.textContent"), "Fay")
 
     def test_refused_writes_on_sqlite(self):
         self.refuse_writes(self.directory / "to do.db")
