@@ -4,7 +4,7 @@ import signal
 
 import httpx
 import test_page
-from browser import browser, run
+from browser import browser, center, clicking, run
 from link import Link
 from processes import LIMIT, CommandTest
 from selenium.webdriver.common.by import By
@@ -108,6 +108,13 @@ class RowsTest(test_page.BrowserTest, CommandTest):
         self.click("settings")
         self.wait(lambda: self.texts(KEYS) == ["settings/theme"])
         self.assertEqual(self.text("detail"), "")
+
+    def test_a_change_during_a_click_keeps_it(self):
+        self.open(prefix="items/")
+        with clicking(center(f"{CELLS}:nth-child(2)")):
+            self.sql("UPDATE items SET name = 'nut'")
+            self.wait(lambda: any("nut" in text for text in self.texts(CELLS)))
+        self.wait(lambda: self.text("detail-key") == "items/1")
 
     def test_an_outage_shows_no_rows_of_another_table(self):
         self.open(prefix="items/")
