@@ -78,7 +78,7 @@ class WrongCopyTest(Probed, OutdatedTest):
         self.expect("503 stale")
         end = self.execute("INSERT INTO events VALUES(11) RETURNING pg_current_wal_insert_lsn()")
         eventually(lambda: self.slot(f"confirmed_flush_lsn > '{end}'"))
-        self.assertIn("events/11", (self.directory / "log").read_text())
+        eventually(lambda: "events/11" in (self.directory / "log").read_text())
 
     def test_each_way_to_fill_old_rows_fails(self):
         self.execute("CREATE DOMAIN language AS text DEFAULT 'en'")
@@ -186,8 +186,7 @@ class WrongCopyTest(Probed, OutdatedTest):
         self.erase_columns()
         self.probe(url=self.monitor, status=1)
 
-    def test_locked_searches_end_no_stream(self):
-        self.configure("wal_sender_timeout", "5s")
+    def test_locked_searches_keep_the_stream_alive(self):
         names = ["a", "b", "c", "d"]
         self.execute("".join(f"CREATE TABLE {name}(id integer PRIMARY KEY);" for name in names))
         self.load(*names)
@@ -195,7 +194,11 @@ class WrongCopyTest(Probed, OutdatedTest):
         self.execute("".join(f"ALTER TABLE {name} ADD lang text DEFAULT 'en';" for name in names) + "INSERT INTO events VALUES(11)")
         with psycopg.connect(self.url) as migration:
             migration.execute(f"LOCK {', '.join(names)}")
-            self.assertEqual(summary(self.drain(status=1)), ["put events/11"])
+            tail = self.start(KVWATCH, "tail", self.url, "--slot=mail", "--once")
+            # Only the consumer's reply sets `flush_lsn`. Without replies, enough searches would exceed `wal_sender_timeout`.
+            eventually(lambda: self.execute("SELECT flush_lsn FROM pg_stat_replication WHERE EXISTS(SELECT FROM pg_locks WHERE NOT granted)"))
+            self.assertEqual(tail.wait(), 1)
+        self.assertIn("events/11", "".join(tail.lines.queue))
         self.assertEqual(self.probe(status=1).count("--load"), 4)
 
     def test_narrow_grants_of_a_monitor_hide_nothing(self):
