@@ -70,9 +70,9 @@ class RowsTest(test_page.BrowserTest, CommandTest):
     def test_late_reports_are_not_live(self):
         self.open()
         # In one step, the link would look silent.
-        self.link.delay = 3
-        self.wait(lambda: self.age() > 2.5)
-        self.link.delay = 6.5
+        self.link.delay = 3.5
+        self.wait(lambda: self.age() > 1.5)
+        self.link.delay = 7
         self.wait(lambda: self.age() > 5 and self.text("status") == "not live")
         self.link.delay = 0
         self.wait(lambda: self.text("status") == "live")
