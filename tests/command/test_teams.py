@@ -1,13 +1,15 @@
 """Teams in Chromium: the example, and the JavaScript module with the tokens of login providers."""
 
+import contextlib
 import pathlib
 import shlex
+import sqlite3
 import sys
 import time
 
 from browser import browser, center, clicking, run
 from cluster import Cluster
-from processes import KVWATCH, CommandTest, eventually, free_port
+from processes import KVWATCH, LIMIT, CommandTest, eventually, free_port
 from provider import ISSUER, Provider, jwks, key
 from users import SECRET, sign
 
@@ -170,11 +172,11 @@ class ExampleTest(CommandTest):
         self.expect_items("Eve", "fay")
         script("document.querySelector('.team li:nth-child(2) button').focus()")
         self.post("invite", "eve", project, "bob")
-        # Fay's first visit gives her a name.
-        run("await fetch('/?user=fay')")
-        self.expect_items("bob", "Eve", "Fay")
-        self.assertEqual(script("return [...document.querySelectorAll('.team span')].map((name) => name.textContent)"), ["bob", "Eve", "Fay"])
-        self.assertEqual(script("return document.activeElement.previousSibling?.textContent"), "Fay")
+        with contextlib.closing(sqlite3.connect(self.directory / "to do.db", timeout=LIMIT)) as file, file:
+            file.execute("UPDATE users SET name = 'Zoe'")
+        self.expect_items("bob", "fay", "Zoe")
+        self.assertEqual(script("return [...document.querySelectorAll('.team span')].map((name) => name.textContent)"), ["bob", "fay", "Zoe"])
+        self.assertEqual(script("return document.activeElement.previousSibling?.textContent"), "fay")
 
     def test_refused_writes_on_sqlite(self):
         self.refuse_writes(self.directory / "to do.db")
@@ -211,6 +213,9 @@ class ExampleTest(CommandTest):
         # A member may repeat a write, although the second one changes nothing.
         for user, status in [("ann", 403), ("eve", 200), ("eve", 200)]:
             self.assertEqual([self.post(action, user, project, "bob") for action in ["add", "done", "invite", "remove"]], [status] * 4)
+        # This write arrives after the earlier ones, so the page no longer shows their task.
+        self.post("invite", "eve", project, "zoe")
+        self.expect_items("Eve", "zoe")
         # Without kvwatch, the page still shows the project that Eve has left.
         self.server.kill()
         self.assertEqual(self.post("remove", "eve", project, "eve"), 200)
