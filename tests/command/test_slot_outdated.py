@@ -78,7 +78,8 @@ class WrongCopyTest(Probed, OutdatedTest):
         self.expect("503 stale")
         end = self.execute("INSERT INTO events VALUES(11) RETURNING pg_current_wal_insert_lsn()")
         eventually(lambda: self.slot(f"confirmed_flush_lsn > '{end}'"))
-        eventually(lambda: "events/11" in (self.directory / "log").read_text())
+        log = self.directory / "log"
+        eventually(lambda: log.exists() and "events/11" in log.read_text())
 
     def test_each_way_to_fill_old_rows_fails(self):
         self.execute("CREATE DOMAIN language AS text DEFAULT 'en'")

@@ -166,17 +166,17 @@ class ExampleTest(CommandTest):
             self.expect_items("Eve", "fay")
         self.expect_items("Eve")
 
-    def test_a_button_keeps_the_focus_during_changes(self):
+    def test_focus_and_selection_outlast_changes(self):
         project = self.open_garden()
         self.enter("invite", "fay")
         self.expect_items("Eve", "fay")
-        script("document.querySelector('.team li:nth-child(2) button').focus()")
+        script("const [name, button] = document.querySelector('.team li:nth-child(2)').children; button.focus(); getSelection().selectAllChildren(name)")
         self.post("invite", "eve", project, "bob")
         with contextlib.closing(sqlite3.connect(self.directory / "to do.db", timeout=LIMIT)) as file, file:
             file.execute("UPDATE users SET name = 'Zoe'")
         self.expect_items("bob", "fay", "Zoe")
         self.assertEqual(script("return [...document.querySelectorAll('.team span')].map((name) => name.textContent)"), ["bob", "fay", "Zoe"])
-        self.assertEqual(script("return document.activeElement.previousSibling?.textContent"), "fay")
+        self.assertEqual(script("return [document.activeElement.previousSibling?.textContent, `${getSelection()}`]"), ["fay", "fay"])
 
     def test_refused_writes_on_sqlite(self):
         self.refuse_writes(self.directory / "to do.db")
@@ -213,7 +213,7 @@ class ExampleTest(CommandTest):
         # A member may repeat a write, although the second one changes nothing.
         for user, status in [("ann", 403), ("eve", 200), ("eve", 200)]:
             self.assertEqual([self.post(action, user, project, "bob") for action in ["add", "done", "invite", "remove"]], [status] * 4)
-        # This write arrives after the earlier ones, so the page no longer shows their task.
+        # Once the page shows zoe, it has also removed the task that the earlier writes added.
         self.post("invite", "eve", project, "zoe")
         self.expect_items("Eve", "zoe")
         # Without kvwatch, the page still shows the project that Eve has left.
