@@ -9,6 +9,7 @@ import time
 
 import httpx
 from cluster import Cluster
+from link import Link
 from processes import KVWATCH, LIMIT, CommandTest, eventually
 
 
@@ -100,6 +101,18 @@ class PostgresTest(CommandTest):
         tail.says("settings is ambiguous")
         self.cluster.sql("DROP TABLE shop.settings")
         tail.says("(?s)is ambiguous.*live again")
+
+    def test_reading_indexes_costs_no_round_trip(self):
+        link = Link(f"127.0.0.1:{self.cluster.port}")
+        self.addCleanup(link.stop)
+        self.kvwatch("install", self.url, "--table=settings")
+        tail = self.tail(f"postgres://postgres@{link.address}/postgres", "--table=settings", "--state")
+        while tail.json("type") != ("ready",):
+            pass
+        start = len(link.requests)
+        request = eventually(lambda: next((request for request in link.requests[start:] if b"foreign_keys" in request), None))
+        # It is the probe, which the follower sends anyway.
+        self.assertIn(b"pg_current_snapshot", request)
 
     def test_a_new_unique_index_changes_no_keys(self):
         self.cluster.sql("""

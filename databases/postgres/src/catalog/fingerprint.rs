@@ -25,13 +25,13 @@ pub(crate) fn fingerprint<'a>(names: impl Iterator<Item = &'a Name>, edits: Edit
 }
 
 /// An expression that changes with the unique indexes and foreign keys that a description has. They change no row, so they are
-/// no part of a fingerprint, which would restart a read.
+/// no part of a fingerprint, which would restart a read. The value is never empty.
 pub(crate) fn constraints<'a>(names: impl Iterator<Item = &'a Name>) -> String {
     let roots = Vec::from_iter(names.map(Name::oid)).join(", ");
     format!(
         "(WITH tables(roots) AS MATERIALIZED (SELECT ARRAY[{roots}]), foreign_keys AS (
             SELECT conrelid, conkey, confrelid FROM pg_constraint, tables WHERE conrelid = ANY(roots) AND contype = 'f'
-        ) SELECT coalesce({DIGEST}, '') FROM (
+        ) SELECT coalesce({DIGEST}, 'none') FROM (
             SELECT conrelid, (conkey, confrelid)::text FROM foreign_keys
             UNION ALL SELECT indrelid, (indkey, indisvalid)::text FROM pg_index, tables
                 WHERE indrelid = ANY(roots || ARRAY(SELECT confrelid FROM foreign_keys)) AND indisunique

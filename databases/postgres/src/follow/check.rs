@@ -1,15 +1,19 @@
 //! The check of a round that has a slot: its fingerprint, the slot, and the server's position.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use crate::catalog::fingerprint::{Edits, constraints, fingerprint};
 use crate::catalog::table::number;
 use crate::catalog::{PREAMBLE, PREPARED_PREAMBLE};
 use crate::connection::wire::{Connection, Prepared};
 use crate::error::Error;
+use crate::plan::Plan;
 
 /// The most log that our slot may hold back, in bytes. A healthy slot on a busy server can trail by `max_wal_size`.
 const MAX_LOG: &str = "greatest(2 * pg_size_bytes(current_setting('max_wal_size')), 256 << 20)";
 const NO_SUCH_STATEMENT: &str = "26000";
+/// Unique indexes and foreign keys affect no row, so the description may have them late. Polling renews it as often.
+const CONSTRAINTS_CHECK: Duration = Duration::from_secs(10);
 
 pub(super) struct Check {
     sql: String,
@@ -20,6 +24,8 @@ pub(super) struct Check {
 pub(super) struct Checked {
     pub(super) snapshot: String,
     pub(super) fingerprint: String,
+    /// The value of [`constraints`], if the check has read it.
+    pub(super) constraints: Option<String>,
     /// The position in the log after all durable commits. `None` if the server does not have the slot.
     pub(super) flushed: Option<u64>,
     /// The time that the server has spent on the check.
@@ -28,8 +34,12 @@ pub(super) struct Checked {
 
 impl Check {
     pub(super) fn new(fingerprint: &str, slot: &str) -> Self {
+        Self::with_constraints(fingerprint, "NULL", slot)
+    }
+
+    fn with_constraints(fingerprint: &str, constraints: &str, slot: &str) -> Self {
         let sql = format!(
-            "SELECT pg_current_snapshot(), {fingerprint}, slot.*, extract(epoch FROM clock_timestamp() - now())
+            "SELECT pg_current_snapshot(), {fingerprint}, {constraints}, slot.*, extract(epoch FROM clock_timestamp() - now())
             FROM (SELECT) always LEFT JOIN (
                 SELECT pg_current_wal_lsn() - restart_lsn > {MAX_LOG}, pg_current_wal_flush_lsn() - '0/0'
                 FROM pg_replication_slots WHERE slot_name = '{slot}') slot ON true"
@@ -40,16 +50,22 @@ impl Check {
         }
     }
 
-    /// A check for repeated use on one connection. Planning takes several times as long as running it.
-    pub(super) fn prepared(fingerprint: &str, slot: &str) -> Self {
-        let mut check = Self::new(fingerprint, slot);
-        check.prepared = Some(Prepared::new(slot, [PREPARED_PREAMBLE, &check.sql]));
-        check
+    /// Prepares the check for repeated use on one connection. Planning takes several times as long as running it.
+    fn prepared(mut self, name: &str) -> Self {
+        self.prepared = Some(Prepared::new(name, [PREPARED_PREAMBLE, &self.sql]));
+        self
     }
 
     /// Ends the round if the slot holds back too much log.
     pub(super) async fn run(&mut self, db: &mut Connection) -> Result<Checked, Error> {
-        let [snapshot, fingerprint, is_excessive, flushed, seconds] = self.query(db).await?;
+        let [
+            snapshot,
+            fingerprint,
+            constraints,
+            is_excessive,
+            flushed,
+            seconds,
+        ] = self.query(db).await?;
         if is_excessive == "t" {
             return Err(Error::reloading(
                 "the slot has held back too much of the server's log",
@@ -58,6 +74,7 @@ impl Check {
         Ok(Checked {
             snapshot,
             fingerprint,
+            constraints: (!constraints.is_empty()).then_some(constraints),
             flushed: (!flushed.is_empty())
                 .then(|| number(&flushed))
                 .transpose()?,
@@ -66,7 +83,7 @@ impl Check {
         })
     }
 
-    async fn query(&mut self, db: &mut Connection) -> Result<[String; 5], Error> {
+    async fn query(&mut self, db: &mut Connection) -> Result<[String; 6], Error> {
         if let Some(prepared) = &mut self.prepared {
             match db.query_prepared(prepared).await {
                 // A pooler may pass replication through, and still change the session of this connection.
@@ -75,5 +92,35 @@ impl Check {
             }
         }
         db.query_one(&format!("{PREAMBLE} {}", self.sql)).await
+    }
+}
+
+/// The repeated check of a stream, which now and then also reads the [`constraints`].
+///
+/// A request of their own would make the next batch wait for a further round trip.
+pub(super) struct StreamCheck {
+    usual: Check,
+    with_constraints: Check,
+    constraints_read: Instant,
+}
+
+impl StreamCheck {
+    pub(super) fn new(plan: &Plan, slot: &str) -> Self {
+        let names = || plan.tables.iter().map(|table| &table.name);
+        let relevant = fingerprint(names(), Edits::Relevant);
+        let with_constraints = Check::with_constraints(&relevant, &constraints(names()), slot);
+        Self {
+            usual: Check::new(&relevant, slot).prepared(slot),
+            with_constraints: with_constraints.prepared(&format!("{slot}_all")),
+            constraints_read: Instant::now(),
+        }
+    }
+
+    pub(super) async fn run(&mut self, db: &mut Connection) -> Result<Checked, Error> {
+        if self.constraints_read.elapsed() < CONSTRAINTS_CHECK {
+            return self.usual.run(db).await;
+        }
+        self.constraints_read = Instant::now();
+        self.with_constraints.run(db).await
     }
 }

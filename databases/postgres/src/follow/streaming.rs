@@ -13,7 +13,7 @@ use kvwatch::source::{Freshness, Probes};
 use tokio::sync::watch;
 use tokio::time::{sleep, sleep_until};
 
-use super::check::Check;
+use super::check::StreamCheck;
 use super::description::Description;
 use super::enums::Enums;
 use super::pace::CheckPace;
@@ -27,7 +27,6 @@ use super::transaction::Transaction;
 use super::visibility::Visible;
 use super::waiting::{Waiting, pause};
 use crate::catalog::PREAMBLE;
-use crate::catalog::fingerprint::{Edits, fingerprint};
 use crate::catalog::table::number;
 use crate::connection::wire::Connection;
 use crate::error::Error;
@@ -66,8 +65,7 @@ async fn follow_slot(
     successor: &mut Option<Successor>,
 ) -> Result<Infallible, Error> {
     let queue = Queue::default();
-    let relevant = fingerprint(plan.tables.iter().map(|table| &table.name), Edits::Relevant);
-    let check = Check::prepared(&relevant, &round.slot);
+    let check = StreamCheck::new(plan, &round.slot);
     let enums = Enums::read(waiting.db, &round.tables).await?;
     let (description, descriptions) = watch::channel(Arc::new(Description::new(round, enums)));
     let publishing = async {
@@ -86,7 +84,7 @@ async fn follow_slot(
             covered: Visible::default(),
             pace: CheckPace::new(Instant::now()),
             checked: Instant::now(),
-            constraints_checked: Instant::now(),
+            has_new_constraints: false,
             probes: Probes::default(),
             flushed: 0,
         };
@@ -106,14 +104,15 @@ struct Streaming<'a> {
     state: &'a mut State,
     /// Set just before the error that gives up this slot.
     successor: &'a mut Option<Successor>,
-    check: Check,
+    check: StreamCheck,
     /// The transactions that the first read of the tables contains.
     loaded: Visible,
     /// The snapshot of the last probe. No migration precedes a transaction that it sees, so one probe covers a backlog.
     covered: Visible,
     pace: CheckPace,
     checked: Instant,
-    constraints_checked: Instant,
+    /// Whether a probe has found unique indexes or foreign keys that differ from those of the description.
+    has_new_constraints: bool,
     /// The flushed positions that the published rows have not passed yet.
     probes: Probes<u64>,
     /// The position of the newest probe.
@@ -214,7 +213,7 @@ impl Streaming<'_> {
             if let Some(now) = self.check(&transactions, needs_probe).await? {
                 self.drop_loaded(&mut transactions, &now);
                 if self.description().doubts(&transactions, &now).is_empty()
-                    && !self.has_new_constraints().await?
+                    && !self.has_new_constraints
                 {
                     break now;
                 }
@@ -308,6 +307,9 @@ impl Streaming<'_> {
         self.flushed = checked.flushed.ok_or_else(no_slot)?;
         if checked.fingerprint != self.description().round.relevant {
             return Ok(None);
+        }
+        if let Some(constraints) = checked.constraints {
+            self.has_new_constraints = constraints != self.description().round.constraints;
         }
         self.probes.push(self.flushed, noted);
         self.checked = Instant::now();

@@ -4,13 +4,12 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tokio::time::sleep;
 
 use super::Streaming;
 use crate::catalog::PREAMBLE;
-use crate::catalog::fingerprint::constraints;
 use crate::catalog::table::number;
 use crate::error::Error;
 use crate::follow::description::{Description, TableSet};
@@ -20,22 +19,8 @@ use crate::follow::visibility::Visible;
 use crate::follow::waiting::pause;
 
 const LOCK_NOT_AVAILABLE: &str = "55P03";
-/// Unique indexes and foreign keys affect no row, so the description may have them late. Polling renews it as often.
-const CONSTRAINTS_CHECK: Duration = Duration::from_secs(10);
 
 impl Streaming<'_> {
-    /// Whether the description lacks a change of unique indexes or foreign keys, if that check is due.
-    pub(super) async fn has_new_constraints(&mut self) -> Result<bool, Error> {
-        if self.constraints_checked.elapsed() < CONSTRAINTS_CHECK {
-            return Ok(false);
-        }
-        self.constraints_checked = Instant::now();
-        let constraints = constraints(self.plan.tables.iter().map(|table| &table.name));
-        let sql = format!("{PREAMBLE} SELECT {constraints}");
-        let [now] = self.db.query_one(&sql).await?;
-        Ok(now != self.description().round.constraints)
-    }
-
     /// Describes the tables anew, and reads those in doubt. Returns the transactions that are still to be published.
     pub(super) async fn migrate(
         &mut self,
@@ -53,6 +38,7 @@ impl Streaming<'_> {
         }
         // The read comes later, so it has the transactions that were decoded by the old description.
         self.description.send_replace(Arc::new(new));
+        self.has_new_constraints = false;
         if tables.is_empty() {
             // The columns are the same, but they may have got an index or a foreign key.
             self.state.describe(&self.description().round.tables);
