@@ -106,13 +106,9 @@ class PostgresTest(CommandTest):
         link = Link(f"127.0.0.1:{self.cluster.port}")
         self.addCleanup(link.stop)
         self.kvwatch("install", self.url, "--table=settings")
-        tail = self.tail(f"postgres://postgres@{link.address}/postgres", "--table=settings", "--state")
-        while tail.json("type") != ("ready",):
-            pass
-        start = len(link.requests)
-        request = eventually(lambda: next((request for request in link.requests[start:] if b"foreign_keys" in request), None))
-        # It is the probe, which the follower sends anyway.
-        self.assertIn(b"pg_current_snapshot", request)
+        self.tail(f"postgres://postgres@{link.address}/postgres", "--table=settings", "--state")
+        # They are a part of the probe, which the follower sends anyway.
+        eventually(lambda: any(b"foreign_keys" in request and b"pg_current_wal_flush_lsn" in request for request in link.requests))
 
     def test_a_new_unique_index_changes_no_keys(self):
         self.cluster.sql("""
