@@ -2,6 +2,7 @@
 
 import json
 
+from link import Link
 from processes import KVWATCH, eventually
 from slots import SlotTest, summary
 
@@ -116,6 +117,16 @@ class ColumnsTest(SlotTest):
             tail.kill()
             self.execute("DROP PUBLICATION kvwatch_list")
             eventually(lambda: not self.slot("active"))
+
+    def test_foreign_column_lists_cost_no_round_trip(self):
+        self.execute("CREATE PUBLICATION analytics FOR TABLE events(id, body)")
+        link = Link(f"127.0.0.1:{self.cluster.port}")
+        self.addCleanup(link.stop)
+        self.tail(f"postgres://postgres@{link.address}/postgres", "--slot=mail")
+        start = len(link.requests)
+        # The check of each second reads the slot's state, but not the rights to the columns.
+        eventually(lambda: b"".join(link.requests[start:]).count(b"'has_lists'") >= 4)
+        self.assertEqual(b"".join(link.requests[start:]).split(b"'has_lists'")[-2].count(b"'reads_all'"), 0)
 
     def test_advised_columns_work_beside_a_namesake(self):
         self.execute("""CREATE SCHEMA app; CREATE TABLE app.events(id int PRIMARY KEY);

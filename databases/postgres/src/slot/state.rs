@@ -79,7 +79,7 @@ pub(super) struct State {
     /// Whether the sender may have to wait for a standby, and the login may ask about that. Asking takes another query, because
     /// the server checks the right to a function even in a branch that does not run.
     pub(super) can_see_waits: bool,
-    /// Whether any publication of the database has a column list.
+    /// Whether the slot's publication or a follower's has a column list. The lists of other publications hide nothing.
     pub(super) has_lists: bool,
     is_standby: bool,
     is_synchronous: bool,
@@ -294,7 +294,9 @@ impl State {
                 'missing_grant', (SELECT min(format('GRANT EXECUTE ON FUNCTION %s TO %I', oid::regprocedure, current_user)) FROM pg_proc
                     WHERE proname = 'pg_logical_emit_message' AND pronamespace = 'pg_catalog'::regnamespace
                         AND proargtypes[2] = 'text'::regtype AND NOT has_function_privilege(oid, 'EXECUTE')),
-                'allowed_bytes', pg_size_bytes(nullif(current_setting('max_slot_wal_keep_size'), '-1')), 'has_lists', EXISTS(SELECT FROM pg_publication_rel WHERE prattrs IS NOT NULL),
+                'allowed_bytes', pg_size_bytes(nullif(current_setting('max_slot_wal_keep_size'), '-1')),
+                'has_lists', EXISTS(SELECT FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid
+                    WHERE prattrs IS NOT NULL AND (pubname = '{publication}' OR starts_with(pubname, '{PREFIX}'))),
                 'is_standby', pg_is_in_recovery(),
                 'is_synchronous', {IS_SYNCHRONOUS}, 'may_log_in', {MAY_LOG_IN},
                 'can_see_waits', (current_setting('synchronized_standby_slots', true) <> ''
