@@ -107,7 +107,7 @@ class PostgresTest(CommandTest):
         self.addCleanup(link.stop)
         self.kvwatch("install", self.url, "--table=settings")
         self.tail(f"postgres://postgres@{link.address}/postgres", "--table=settings", "--state")
-        # They are a part of the probe, which the follower sends anyway.
+        # The follower reads the indexes within its probe, which it sends anyway.
         eventually(lambda: any(b"foreign_keys" in request and b"pg_current_wal_flush_lsn" in request for request in link.requests))
 
     def test_a_new_unique_index_changes_no_keys(self):
