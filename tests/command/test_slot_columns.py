@@ -118,15 +118,31 @@ class ColumnsTest(SlotTest):
             self.execute("DROP PUBLICATION kvwatch_list")
             eventually(lambda: not self.slot("active"))
 
-    def test_foreign_column_lists_cost_no_round_trip(self):
-        self.execute("CREATE PUBLICATION analytics FOR TABLE events(id, body)")
-        link = Link(f"127.0.0.1:{self.cluster.port}")
-        self.addCleanup(link.stop)
-        self.tail(f"postgres://postgres@{link.address}/postgres", "--slot=mail")
-        start = len(link.requests)
-        # The check of each second reads the slot's state, but not the rights to the columns.
-        eventually(lambda: b"".join(link.requests[start:]).count(b"'has_lists'") >= 4)
-        self.assertEqual(b"".join(link.requests[start:]).split(b"'has_lists'")[-2].count(b"'reads_all'"), 0)
+    def test_harmless_column_lists_cost_no_round_trip(self):
+        self.execute("CREATE TABLE unrelated(id int PRIMARY KEY, secret text)")
+        for publication, login, arguments in [
+            ("analytics FOR TABLE events(id, body)", "postgres", []),
+            ("kvwatch_unrelated FOR TABLE unrelated(id)", "postgres", []),
+            ("kvwatch_chosen FOR TABLE events(id, body)", "postgres", ["--columns=events=body"]),
+            ("kvwatch_granted FOR TABLE events(id, body)", "reader:x", []),
+        ]:
+            self.execute(f"CREATE PUBLICATION {publication}")
+            link = Link(f"127.0.0.1:{self.cluster.port}")
+            self.addCleanup(link.stop)
+            tail = self.tail(f"postgres://{login}@{link.address}/postgres", "--slot=mail", *arguments)
+            link.requests.clear()
+            # The check of each second reads the slot's state, but not the rights to the columns.
+            eventually(lambda link=link: b"".join(link.requests).count(b"'allowed_bytes'") >= 3)
+            self.assertNotIn(b"'reads_all'", b"".join(link.requests).split(b"'allowed_bytes'")[-2], publication)
+            tail.kill()
+            eventually(lambda: not self.slot("active"))
+
+    def test_revoked_schema_is_no_column_list(self):
+        tail = self.tail(self.reader, "--slot=mail")
+        self.execute("REVOKE USAGE ON SCHEMA public FROM PUBLIC; INSERT INTO events VALUES(1, 'ada', 'hidden')")
+        self.addCleanup(self.execute, "GRANT USAGE ON SCHEMA public TO PUBLIC")
+        tail.says("column list|GRANT")
+        self.assertNotIn("column list", "".join(tail.messages))
 
     def test_advised_columns_work_beside_a_namesake(self):
         self.execute("""CREATE SCHEMA app; CREATE TABLE app.events(id int PRIMARY KEY);

@@ -249,12 +249,13 @@ fn query(tables: &[Subject<'_>], slot: &SlotName) -> String {
                     OR (SELECT pg_has_role(pubowner, 'USAGE') FROM pg_publication WHERE pubname = '{publication}'), false),
             'columns', ARRAY(SELECT json_build_object('name', attname, 'number', attnum, 'is_generated', attgenerated <> '',
                     'is_settled', (age(pg_attribute.xmin) > {horizon}) IS TRUE,
-                    'is_granted', has_column_privilege(attrelid, attnum, 'SELECT'),
+                    'is_granted', is_granted,
                     'is_published', prattrs IS NULL OR attnum = ANY(prattrs::int2[]),
                     'may_have_moved', attnum <> row_number() OVER (ORDER BY attnum) OR c.oid <> wanted.id,
-                    'in_key', array_position(key, attnum), 'is_readable', {unlisted_by} IS NULL
-                        AND has_column_privilege(attrelid, attnum, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE'))
-                FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum))
+                    'in_key', array_position(key, attnum), 'is_readable', is_granted AND {unlisted_by} IS NULL)
+                FROM pg_attribute, LATERAL (SELECT has_column_privilege(attrelid, attnum, 'SELECT')
+                    AND has_schema_privilege(relnamespace, 'USAGE')) rights(is_granted)
+                WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum))
         FROM (VALUES {values}) wanted(nth, id, schema, name)
         LEFT JOIN pg_class c ON c.oid = coalesce((SELECT oid FROM pg_class WHERE oid = wanted.id), (SELECT t.oid FROM pg_class t
             JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname = wanted.schema AND relname = wanted.name))

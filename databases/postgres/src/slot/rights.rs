@@ -72,9 +72,19 @@ impl Rights {
         Ok(rights)
     }
 
-    /// Fails if only a column list hides a column of any table, whether or not that table has had changes.
-    pub(super) async fn check_lists(&self, db: &mut Connection) -> Result<(), Error> {
-        let subjects = self.member_subjects();
+    /// Fails if only a column list hides a column of one of the `narrowed` tables, whether or not it has had changes.
+    pub(super) async fn check_lists(
+        &self,
+        db: &mut Connection,
+        narrowed: &[u32],
+    ) -> Result<(), Error> {
+        let mut subjects = self.member_subjects();
+        subjects
+            .retain(|subject| narrowed.contains(&subject.oid) && *subject.chosen == Columns::All);
+        // This runs each second, so a consumer whose lists are in order must not wait for a round trip.
+        if subjects.is_empty() {
+            return Ok(());
+        }
         let read = Access::read(db, &subjects, &self.slot).await?;
         read.iter()
             .zip(&subjects)

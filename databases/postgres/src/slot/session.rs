@@ -260,9 +260,8 @@ impl Session {
     async fn check(&mut self) -> Result<(), Error> {
         self.read_state().await?;
         // A list may come and go before the next change reads the rights.
-        if self.state.has_lists {
-            self.rights.check_lists(&mut self.db).await?;
-        }
+        let narrowed = &self.state.narrowed_by_lists;
+        self.rights.check_lists(&mut self.db, narrowed).await?;
         self.check_standby().await?;
         self.decoder.forget_grants();
         self.visible = None;

@@ -79,8 +79,9 @@ pub(super) struct State {
     /// Whether the sender may have to wait for a standby, and the login may ask about that. Asking takes another query, because
     /// the server checks the right to a function even in a branch that does not run.
     pub(super) can_see_waits: bool,
-    /// Whether the slot's publication or a follower's has a column list. The lists of other publications hide nothing.
-    pub(super) has_lists: bool,
+    /// The tables in which a column list of the slot or of a follower hides a column that the role may read. The lists of
+    /// other publications hide nothing.
+    pub(super) narrowed_by_lists: Vec<u32>,
     is_standby: bool,
     is_synchronous: bool,
     may_log_in: bool,
@@ -295,8 +296,10 @@ impl State {
                     WHERE proname = 'pg_logical_emit_message' AND pronamespace = 'pg_catalog'::regnamespace
                         AND proargtypes[2] = 'text'::regtype AND NOT has_function_privilege(oid, 'EXECUTE')),
                 'allowed_bytes', pg_size_bytes(nullif(current_setting('max_slot_wal_keep_size'), '-1')),
-                'has_lists', EXISTS(SELECT FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid
-                    WHERE prattrs IS NOT NULL AND (pubname = '{publication}' OR starts_with(pubname, '{PREFIX}'))),
+                'narrowed_by_lists', ARRAY(SELECT prrelid::int8 FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid
+                    WHERE prattrs IS NOT NULL AND (pubname = '{publication}' OR starts_with(pubname, '{PREFIX}'))
+                        AND EXISTS(SELECT FROM pg_attribute WHERE attrelid = prrelid AND attnum > 0 AND attgenerated = ''
+                            AND attnum <> ALL(prattrs::int2[]) AND has_column_privilege(attrelid, attnum, 'SELECT') OFFSET 0)),
                 'is_standby', pg_is_in_recovery(),
                 'is_synchronous', {IS_SYNCHRONOUS}, 'may_log_in', {MAY_LOG_IN},
                 'can_see_waits', (current_setting('synchronized_standby_slots', true) <> ''
