@@ -102,13 +102,19 @@ class PostgresTest(CommandTest):
         self.cluster.sql("DROP TABLE shop.settings")
         tail.says("(?s)is ambiguous.*live again")
 
-    def test_reading_indexes_costs_no_round_trip(self):
+    def test_a_new_index_costs_no_round_trip(self):
         link = Link(f"127.0.0.1:{self.cluster.port}")
         self.addCleanup(link.stop)
         self.kvwatch("install", self.url, "--table=settings")
-        self.tail(f"postgres://postgres@{link.address}/postgres", "--table=settings", "--state")
-        # The follower reads the indexes within its probe, which it sends anyway.
-        eventually(lambda: any(b"foreign_keys" in request and b"pg_current_wal_flush_lsn" in request for request in link.requests))
+        tail = self.tail(f"postgres://postgres@{link.address}/postgres", "--table=settings")
+        self.cluster.sql("INSERT INTO settings VALUES ('workers', 4)")
+        tail.line()
+        link.requests.clear()
+        self.cluster.sql("CREATE UNIQUE INDEX ON settings(value)")
+        # The follower reads the columns' constraints within a probe, which it sends anyway.
+        eventually(lambda: b"confkey[" in b"".join(link.requests))
+        read = [request for request in b"".join(link.requests).split(b"\0") if b"confkey[" in request]
+        self.assertEqual([b"SELECT pg_current_snapshot()" in request for request in read], [True])
 
     def test_a_new_unique_index_changes_no_keys(self):
         self.cluster.sql("""

@@ -1,6 +1,7 @@
 //! What the server's catalog says about the watched tables.
 
 pub(crate) mod choice;
+pub(crate) mod constraints;
 pub(crate) mod fingerprint;
 pub(crate) mod installed_name;
 pub(crate) mod key;

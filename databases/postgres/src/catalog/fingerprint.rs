@@ -24,22 +24,8 @@ pub(crate) fn fingerprint<'a>(names: impl Iterator<Item = &'a Name>, edits: Edit
     format!("(SELECT {DIGEST} FROM {})", facts(names, edits))
 }
 
-/// An expression that changes with the unique indexes and foreign keys that a description has. They change no row, so they are
-/// no part of a fingerprint, which would restart a read. The value is never empty.
-pub(crate) fn constraints<'a>(names: impl Iterator<Item = &'a Name>) -> String {
-    let roots = Vec::from_iter(names.map(Name::oid)).join(", ");
-    format!(
-        "(WITH tables(roots) AS MATERIALIZED (SELECT ARRAY[{roots}]), foreign_keys AS (
-            SELECT conrelid, conkey, confrelid FROM pg_constraint, tables WHERE conrelid = ANY(roots) AND contype = 'f'
-        ) SELECT coalesce({DIGEST}, 'none') FROM (
-            SELECT conrelid, (conkey, confrelid)::text FROM foreign_keys
-            UNION ALL SELECT indrelid, (indkey, indisvalid)::text FROM pg_index, tables
-                WHERE indrelid = ANY(roots || ARRAY(SELECT confrelid FROM foreign_keys)) AND indisunique
-        ) facts(oid, fact))"
-    )
-}
-
-const DIGEST: &str = "encode(sha256(convert_to(
+/// An aggregate over rows with an `oid` and a `fact`.
+pub(super) const DIGEST: &str = "encode(sha256(convert_to(
     string_agg(concat(oid, fact), '' ORDER BY oid, fact COLLATE \"C\"), getdatabaseencoding())), 'hex')";
 
 /// The fingerprint of [relevant](Edits::Relevant) edits, in one part for each table and partition.

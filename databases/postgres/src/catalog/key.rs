@@ -59,6 +59,10 @@ pub(crate) fn identifies_rows(member: &str) -> String {
     )
 }
 
+/// An expression for whether a row of `pg_attribute` is the only column of a unique index.
+pub(super) const IS_UNIQUE: &str = "EXISTS(SELECT FROM pg_index i
+    WHERE i.indrelid = attrelid AND i.indisunique AND i.indnkeyatts = 1 AND i.indkey[0] = attnum)";
+
 /// An expression for the foreign keys that contain a row of `pg_attribute`, as JSON for [`parse_foreign_keys`].
 ///
 /// It leaves out the copies that a key has for each partition of the referenced table.

@@ -7,7 +7,7 @@ use postgres_protocol::escape::escape_identifier;
 
 use super::choice::{Choice, Columns};
 use super::key::{
-    FOREIGN_KEYS, KnownKey, Preference, identifies_rows, key_index, parse_foreign_keys,
+    FOREIGN_KEYS, IS_UNIQUE, KnownKey, Preference, identifies_rows, key_index, parse_foreign_keys,
 };
 use super::name::Name;
 use super::{IS_DISTRIBUTED, PREAMBLE, PREFIX};
@@ -219,8 +219,7 @@ fn columns_query<'a>(
             (WITH RECURSIVE chain(oid) AS (
                 SELECT typelem FROM pg_type WHERE oid = kind AND typoutput = 'array_out'::regproc
                 UNION ALL SELECT typbasetype FROM pg_type JOIN chain USING (oid)
-            ) SELECT oid FROM chain JOIN pg_type USING (oid) WHERE typbasetype = 0), {FOREIGN_KEYS},
-            EXISTS(SELECT FROM pg_index i WHERE i.indrelid = attrelid AND i.indisunique AND i.indnkeyatts = 1 AND i.indkey[0] = attnum)
+            ) SELECT oid FROM chain JOIN pg_type USING (oid) WHERE typbasetype = 0), {FOREIGN_KEYS}, {IS_UNIQUE}
         FROM (SELECT DISTINCT unnest('{{{oids}}}'::oid[])) chosen(root) LEFT JOIN LATERAL {key_index} key_index ON true, pg_attribute,
             LATERAL (WITH RECURSIVE chain(oid, base) AS (
                 SELECT oid, typbasetype FROM pg_type WHERE oid = atttypid

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::catalog::fingerprint::{Edits, constraints, fingerprint};
+use crate::catalog::constraints::Constraints;
+use crate::catalog::fingerprint::{Edits, fingerprint};
 use crate::catalog::table::number;
 use crate::catalog::{PREAMBLE, PREPARED_PREAMBLE};
 use crate::connection::wire::{Connection, Prepared};
@@ -24,8 +25,10 @@ pub(super) struct Check {
 pub(super) struct Checked {
     pub(super) snapshot: String,
     pub(super) fingerprint: String,
-    /// The value of [`constraints`], if the check has read it.
-    pub(super) constraints: Option<String>,
+    /// The value of [`Constraints::digest`], or empty if the check has not read it.
+    digest: String,
+    /// Set if a [`StreamCheck`] has found new constraints.
+    pub(super) constraints: Option<Constraints>,
     /// The position in the log after all durable commits. `None` if the server does not have the slot.
     pub(super) flushed: Option<u64>,
     /// The time that the server has spent on the check.
@@ -34,12 +37,12 @@ pub(super) struct Checked {
 
 impl Check {
     pub(super) fn new(fingerprint: &str, slot: &str) -> Self {
-        Self::with_constraints(fingerprint, "NULL", slot)
+        Self::with_constraints(fingerprint, "NULL", "NULL", slot)
     }
 
-    fn with_constraints(fingerprint: &str, constraints: &str, slot: &str) -> Self {
+    fn with_constraints(fingerprint: &str, digest: &str, constraints: &str, slot: &str) -> Self {
         let sql = format!(
-            "SELECT pg_current_snapshot(), {fingerprint}, {constraints}, slot.*, extract(epoch FROM clock_timestamp() - now())
+            "SELECT pg_current_snapshot(), {fingerprint}, {digest}, {constraints}, slot.*, extract(epoch FROM clock_timestamp() - now())
             FROM (SELECT) always LEFT JOIN (
                 SELECT pg_current_wal_lsn() - restart_lsn > {MAX_LOG}, pg_current_wal_flush_lsn() - '0/0'
                 FROM pg_replication_slots WHERE slot_name = '{slot}') slot ON true"
@@ -61,6 +64,7 @@ impl Check {
         let [
             snapshot,
             fingerprint,
+            digest,
             constraints,
             is_excessive,
             flushed,
@@ -74,7 +78,10 @@ impl Check {
         Ok(Checked {
             snapshot,
             fingerprint,
-            constraints: (!constraints.is_empty()).then_some(constraints),
+            digest,
+            constraints: (!constraints.is_empty())
+                .then(|| Constraints::parse(&constraints))
+                .transpose()?,
             flushed: (!flushed.is_empty())
                 .then(|| number(&flushed))
                 .transpose()?,
@@ -83,7 +90,7 @@ impl Check {
         })
     }
 
-    async fn query(&mut self, db: &mut Connection) -> Result<[String; 6], Error> {
+    async fn query(&mut self, db: &mut Connection) -> Result<[String; 7], Error> {
         if let Some(prepared) = &mut self.prepared {
             match db.query_prepared(prepared).await {
                 // A pooler may pass replication through, and still change the session of this connection.
@@ -95,32 +102,55 @@ impl Check {
     }
 }
 
-/// The repeated check of a stream, which now and then also reads the [`constraints`].
+/// The repeated check of a stream, which also notices new [`Constraints`].
 ///
-/// A request of their own would make the next batch wait for a further round trip.
+/// Now and then, a check reads their digest. If that differs, the next check reads the constraints themselves. A request of
+/// their own would make the next batch wait for a further round trip.
 pub(super) struct StreamCheck {
     usual: Check,
+    with_digest: Check,
     with_constraints: Check,
-    constraints_read: Instant,
+    /// The digest of the constraints that the follower has.
+    known: String,
+    compared: Instant,
+    is_outdated: bool,
 }
 
 impl StreamCheck {
-    pub(super) fn new(plan: &Plan, slot: &str) -> Self {
+    pub(super) fn new(plan: &Plan, slot: &str, known: &str) -> Self {
         let names = || plan.tables.iter().map(|table| &table.name);
         let relevant = fingerprint(names(), Edits::Relevant);
-        let with_constraints = Check::with_constraints(&relevant, &constraints(names()), slot);
+        let digest = Constraints::digest(names());
+        let constraints = Constraints::sql(names());
+        let with_digest = Check::with_constraints(&relevant, &digest, "NULL", slot);
         Self {
             usual: Check::new(&relevant, slot).prepared(slot),
-            with_constraints: with_constraints.prepared(&format!("{slot}_all")),
-            constraints_read: Instant::now(),
+            with_digest: with_digest.prepared(&format!("{slot}_digest")),
+            with_constraints: Check::with_constraints(&relevant, &digest, &constraints, slot),
+            known: known.to_owned(),
+            compared: Instant::now(),
+            is_outdated: false,
         }
     }
 
+    /// Notes that the follower now has the constraints with this digest.
+    pub(super) fn note_constraints(&mut self, digest: &str) {
+        digest.clone_into(&mut self.known);
+        self.is_outdated = false;
+    }
+
     pub(super) async fn run(&mut self, db: &mut Connection) -> Result<Checked, Error> {
-        if self.constraints_read.elapsed() < CONSTRAINTS_CHECK {
+        if self.is_outdated {
+            let checked = self.with_constraints.run(db).await?;
+            self.note_constraints(&checked.digest);
+            return Ok(checked);
+        }
+        if self.compared.elapsed() < CONSTRAINTS_CHECK {
             return self.usual.run(db).await;
         }
-        self.constraints_read = Instant::now();
-        self.with_constraints.run(db).await
+        self.compared = Instant::now();
+        let checked = self.with_digest.run(db).await?;
+        self.is_outdated = checked.digest != self.known;
+        Ok(checked)
     }
 }

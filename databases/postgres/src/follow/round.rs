@@ -6,7 +6,8 @@ use postgres_protocol::escape::escape_literal;
 
 use super::check::Check;
 use super::state::State;
-use crate::catalog::fingerprint::{Edits, Parts, constraints, fingerprint};
+use crate::catalog::constraints::Constraints;
+use crate::catalog::fingerprint::{Edits, Parts, fingerprint};
 use crate::catalog::rights::Shown;
 use crate::catalog::table::{Table, describe_all};
 use crate::catalog::{PREAMBLE, random_name, rights};
@@ -28,7 +29,7 @@ pub(super) struct Round {
     /// The value of the fingerprint of [relevant](Edits::Relevant) edits.
     pub(super) relevant: String,
     pub(super) parts: Parts,
-    /// The value of [`constraints`].
+    /// The value of [`Constraints::digest`].
     pub(super) constraints: String,
     /// The name of the round's slot, if it gets one.
     pub(super) slot: String,
@@ -49,7 +50,7 @@ impl Round {
         let all = fingerprint(names(), Edits::All);
         let relevant = fingerprint(names(), Edits::Relevant);
         let parts = Parts::sql(names());
-        let constraints = constraints(names());
+        let constraints = Constraints::digest(names());
         let sql = format!(
             "{PREAMBLE} SELECT {all}, {relevant}, {parts}, {constraints}, pg_is_in_recovery(), {HAS_PLPGSQL}"
         );

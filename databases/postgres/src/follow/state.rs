@@ -12,6 +12,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::apply::{Applied, change};
 use super::transaction::Transaction;
+use crate::catalog::constraints::Constraints;
 use crate::catalog::rights::Shown;
 use crate::catalog::table::Table;
 use crate::copy::SharedRows;
@@ -218,6 +219,19 @@ impl State {
             self.schema.set(&name, published_columns(table));
         }
         self.shown = tables.iter().map(Shown::of).collect();
+    }
+
+    /// Notes the unique indexes and foreign keys of tables that are otherwise as described.
+    pub(super) fn describe_constraints(&self, tables: &[Table], constraints: &Constraints) {
+        for table in tables {
+            let mut columns = Vec::from_iter(published_columns(table));
+            for (published, column) in columns.iter_mut().zip(&table.columns) {
+                let current = constraints.get(table.oid, column.number);
+                published.is_unique = current.is_unique;
+                published.foreign_keys = current.foreign_keys;
+            }
+            self.schema.set(&table.name.in_keys(), columns);
+        }
     }
 
     /// Sets the status of the published rows. The first call completes the start.

@@ -65,7 +65,7 @@ async fn follow_slot(
     successor: &mut Option<Successor>,
 ) -> Result<Infallible, Error> {
     let queue = Queue::default();
-    let check = StreamCheck::new(plan, &round.slot);
+    let check = StreamCheck::new(plan, &round.slot, &round.constraints);
     let enums = Enums::read(waiting.db, &round.tables).await?;
     let (description, descriptions) = watch::channel(Arc::new(Description::new(round, enums)));
     let publishing = async {
@@ -84,7 +84,6 @@ async fn follow_slot(
             covered: Visible::default(),
             pace: CheckPace::new(Instant::now()),
             checked: Instant::now(),
-            has_new_constraints: false,
             probes: Probes::default(),
             flushed: 0,
         };
@@ -111,8 +110,6 @@ struct Streaming<'a> {
     covered: Visible,
     pace: CheckPace,
     checked: Instant,
-    /// Whether a probe has found unique indexes or foreign keys that differ from those of the description.
-    has_new_constraints: bool,
     /// The flushed positions that the published rows have not passed yet.
     probes: Probes<u64>,
     /// The position of the newest probe.
@@ -212,9 +209,7 @@ impl Streaming<'_> {
         let now = loop {
             if let Some(now) = self.check(&transactions, needs_probe).await? {
                 self.drop_loaded(&mut transactions, &now);
-                if self.description().doubts(&transactions, &now).is_empty()
-                    && !self.has_new_constraints
-                {
+                if self.description().doubts(&transactions, &now).is_empty() {
                     break now;
                 }
             }
@@ -309,7 +304,8 @@ impl Streaming<'_> {
             return Ok(None);
         }
         if let Some(constraints) = checked.constraints {
-            self.has_new_constraints = constraints != self.description().round.constraints;
+            self.state
+                .describe_constraints(&self.description().round.tables, &constraints);
         }
         self.probes.push(self.flushed, noted);
         self.checked = Instant::now();

@@ -3,7 +3,7 @@
 use kvwatch_postgres::{Driver, Error};
 use kvwatch_rows::schema::{ForeignKey, Kind};
 
-use crate::cluster::{Cluster, HANG};
+use crate::cluster::{Cluster, HANG, until};
 use crate::consumer::{Consumer, POLL, TABLE, installed, watched};
 
 fn first_row(driver: &Driver) -> bytes::Bytes {
@@ -147,4 +147,22 @@ fn schema_describes_keys_and_arrays() {
     assert_eq!(t[0].foreign_keys, [key(true)]);
     assert_eq!(t[1].foreign_keys, [key(false)]);
     assert_eq!(t[2].foreign_keys, []);
+}
+
+#[test]
+fn stream_notices_new_and_dropped_constraints() {
+    let sql = "CREATE TABLE p(a int, b int, PRIMARY KEY (a, b));
+        CREATE TABLE t(id int PRIMARY KEY, x int, y int, old int UNIQUE REFERENCES t)";
+    let db = installed("", sql);
+    let (_, driver) = watched(&db.url(), &["t"]).spawn().unwrap();
+    db.sql(
+        "ALTER TABLE t DROP CONSTRAINT t_old_key, DROP CONSTRAINT t_old_fkey, ADD UNIQUE (x), ADD FOREIGN KEY (x, y) REFERENCES p;
+        CREATE UNIQUE INDEX ON p(b)",
+    );
+    let (_, fresh) = watched(&db.url(), &["t"]).spawn().unwrap();
+    let expected = fresh.schema().get("t").unwrap();
+    assert!(expected[1].is_unique && expected[2].foreign_keys[0].is_unique_alone);
+    until("the new constraints", || {
+        driver.schema().get("t").unwrap() == expected
+    });
 }

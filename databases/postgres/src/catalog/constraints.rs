@@ -1,0 +1,68 @@
+//! The unique indexes and foreign keys of the watched tables.
+//!
+//! They change no row, so they are no part of a fingerprint, which would restart a read.
+
+use std::collections::HashMap;
+
+use kvwatch_rows::schema::ForeignKey;
+
+use super::fingerprint::DIGEST;
+use super::key::{FOREIGN_KEYS, IS_UNIQUE, parse_foreign_keys};
+use super::name::Name;
+use crate::error::Error;
+
+/// The constraints of one column.
+#[derive(Clone, Default)]
+pub(crate) struct ColumnConstraints {
+    pub(crate) is_unique: bool,
+    pub(crate) foreign_keys: Vec<ForeignKey>,
+}
+
+/// The constraints of the columns that have any, by the table's oid and the column's number.
+pub(crate) struct Constraints(HashMap<(u32, u16), ColumnConstraints>);
+
+impl Constraints {
+    /// An expression that changes with the constraints. It costs far less than [`sql`](Self::sql), and is never empty.
+    pub(crate) fn digest<'a>(names: impl Iterator<Item = &'a Name>) -> String {
+        let roots = Vec::from_iter(names.map(Name::oid)).join(", ");
+        format!(
+            "(WITH tables(roots) AS MATERIALIZED (SELECT ARRAY[{roots}]), foreign_keys AS (
+                SELECT conrelid, conkey, confrelid, confkey FROM pg_constraint, tables WHERE conrelid = ANY(roots) AND contype = 'f'
+            ) SELECT coalesce({DIGEST}, 'none') FROM (
+                SELECT conrelid, (conkey, confrelid, confkey)::text FROM foreign_keys
+                UNION ALL SELECT indrelid, (indkey, indnkeyatts, indisvalid, indpred IS NULL)::text FROM pg_index, tables
+                    WHERE indrelid = ANY(roots || ARRAY(SELECT confrelid FROM foreign_keys)) AND indisunique
+            ) facts(oid, fact))"
+        )
+    }
+
+    /// An expression for [`parse`](Self::parse).
+    pub(crate) fn sql<'a>(names: impl Iterator<Item = &'a Name>) -> String {
+        let roots = Vec::from_iter(names.map(Name::oid)).join(", ");
+        format!(
+            "(WITH tables(roots) AS MATERIALIZED (SELECT ARRAY[{roots}]), constrained(attrelid, attnum) AS MATERIALIZED (
+                SELECT conrelid, unnest(conkey) FROM pg_constraint, tables WHERE conrelid = ANY(roots) AND contype = 'f'
+                UNION SELECT indrelid, indkey[0] FROM pg_index, tables WHERE indrelid = ANY(roots) AND indisunique
+            ) SELECT to_json(ARRAY(
+                SELECT json_build_array(attrelid::int8, attnum, {IS_UNIQUE}, {FOREIGN_KEYS}::text) FROM constrained)))"
+        )
+    }
+
+    pub(crate) fn parse(json: &str) -> Result<Self, Error> {
+        let rows: Vec<(u32, u16, bool, String)> =
+            serde_json::from_str(json).map_err(|_| Error::malformed())?;
+        let mut columns = HashMap::new();
+        for (table, number, is_unique, foreign_keys) in rows {
+            let column = ColumnConstraints {
+                is_unique,
+                foreign_keys: parse_foreign_keys(&foreign_keys)?,
+            };
+            columns.insert((table, number), column);
+        }
+        Ok(Self(columns))
+    }
+
+    pub(crate) fn get(&self, table: u32, number: u16) -> ColumnConstraints {
+        self.0.get(&(table, number)).cloned().unwrap_or_default()
+    }
+}
