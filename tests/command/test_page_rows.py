@@ -151,9 +151,15 @@ class RowsTest(test_page.BrowserTest, CommandTest):
         emoji = "\U0001f469\u200d\U0001f4bb \u2764\ufe0f\u200d\U0001f525 \U0001f3f4\U000e0067\U000e0062\U000e0073\U000e0063\U000e0074\U000e007f"
         self.sql("UPDATE items SET name = ?, body = ?, qty = ?", persian, emoji, "ad\u200dmin")
         self.open(prefix="items/")
-        self.assertEqual(self.texts(f"{CELLS} > span"), ["1", persian, emoji, "ad\\u{200d}min"])
+        self.assertEqual(self.texts(CELLS), ["1", persian, emoji, "ad\\u{200d}min"])
         self.assertEqual(self.texts(f"{CELLS} > :dir(rtl)"), [persian])
         self.pictures("joined")
+
+    def test_a_copied_value_stays_beside_its_label(self):
+        self.open(prefix="items/")
+        with self.screen(390):
+            copy = "getSelection().selectAllChildren(document.querySelector('#rows .columns')); return String(getSelection())"
+            self.wait(lambda: "name bolt" in self.browser.execute_script(copy))
 
     def test_further_columns_have_a_mark(self):
         for number in range(5, 13):
