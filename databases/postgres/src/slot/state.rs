@@ -298,6 +298,7 @@ impl State {
                 'allowed_bytes', pg_size_bytes(nullif(current_setting('max_slot_wal_keep_size'), '-1')),
                 'narrowed_by_lists', ARRAY(SELECT prrelid::int8 FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid
                     WHERE prattrs IS NOT NULL AND (pubname = '{publication}' OR starts_with(pubname, '{PREFIX}'))
+                        AND (SELECT has_schema_privilege(relnamespace, 'USAGE') FROM pg_class WHERE oid = prrelid)
                         AND EXISTS(SELECT FROM pg_attribute WHERE attrelid = prrelid AND attnum > 0 AND attgenerated = ''
                             AND attnum <> ALL(prattrs::int2[]) AND has_column_privilege(attrelid, attnum, 'SELECT') OFFSET 0)),
                 'is_standby', pg_is_in_recovery(),
