@@ -25,9 +25,12 @@ impl Constraints {
     /// An expression that changes with the constraints. It costs far less than [`sql`](Self::sql), and is never empty.
     pub(crate) fn digest<'a>(names: impl Iterator<Item = &'a Name>) -> String {
         let roots = Vec::from_iter(names.map(Name::oid)).join(", ");
+        // A foreign key has a copy for each partition of the referenced table, which would only add work. A watched partition
+        // has its own keys as such copies.
         format!(
             "(WITH tables(roots) AS MATERIALIZED (SELECT ARRAY[{roots}]), foreign_keys AS (
                 SELECT conrelid, conkey, confrelid, confkey FROM pg_constraint, tables WHERE conrelid = ANY(roots) AND contype = 'f'
+                    AND (conparentid = 0 OR conrelid = ANY(ARRAY(SELECT oid FROM pg_class WHERE oid = ANY(roots) AND relispartition)))
             ) SELECT coalesce({DIGEST}, 'none') FROM (
                 SELECT conrelid, (conkey, confrelid, confkey)::text FROM foreign_keys
                 UNION ALL SELECT indrelid, (indkey, indnkeyatts, indisvalid, indpred IS NULL)::text FROM pg_index, tables

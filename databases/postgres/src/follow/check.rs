@@ -110,14 +110,15 @@ pub(super) struct StreamCheck {
     usual: Check,
     with_digest: Check,
     with_constraints: Check,
-    /// The digest of the constraints that the follower has.
-    known: String,
+    /// The digest of the constraints that a check has read. `None` while the follower has those of a description, which
+    /// takes several requests, and so belongs to no single digest.
+    known: Option<String>,
     compared: Instant,
     is_outdated: bool,
 }
 
 impl StreamCheck {
-    pub(super) fn new(plan: &Plan, slot: &str, known: &str) -> Self {
+    pub(super) fn new(plan: &Plan, slot: &str) -> Self {
         let names = || plan.tables.iter().map(|table| &table.name);
         let relevant = fingerprint(names(), Edits::Relevant);
         let digest = Constraints::digest(names());
@@ -127,22 +128,22 @@ impl StreamCheck {
             usual: Check::new(&relevant, slot).prepared(slot),
             with_digest: with_digest.prepared(&format!("{slot}_digest")),
             with_constraints: Check::with_constraints(&relevant, &digest, &constraints, slot),
-            known: known.to_owned(),
+            known: None,
             compared: Instant::now(),
             is_outdated: false,
         }
     }
 
-    /// Notes that the follower now has the constraints with this digest.
-    pub(super) fn note_constraints(&mut self, digest: &str) {
-        digest.clone_into(&mut self.known);
-        self.is_outdated = false;
+    /// Notes that the tables were described anew.
+    pub(super) fn forget_constraints(&mut self) {
+        self.known = None;
     }
 
     pub(super) async fn run(&mut self, db: &mut Connection) -> Result<Checked, Error> {
         if self.is_outdated {
             let checked = self.with_constraints.run(db).await?;
-            self.note_constraints(&checked.digest);
+            self.known = Some(checked.digest.clone());
+            self.is_outdated = false;
             return Ok(checked);
         }
         if self.compared.elapsed() < CONSTRAINTS_CHECK {
@@ -150,7 +151,7 @@ impl StreamCheck {
         }
         self.compared = Instant::now();
         let checked = self.with_digest.run(db).await?;
-        self.is_outdated = checked.digest != self.known;
+        self.is_outdated = self.known.as_ref() != Some(&checked.digest);
         Ok(checked)
     }
 }

@@ -6,7 +6,6 @@ use postgres_protocol::escape::escape_literal;
 
 use super::check::Check;
 use super::state::State;
-use crate::catalog::constraints::Constraints;
 use crate::catalog::fingerprint::{Edits, Parts, fingerprint};
 use crate::catalog::rights::Shown;
 use crate::catalog::table::{Table, describe_all};
@@ -29,8 +28,6 @@ pub(super) struct Round {
     /// The value of the fingerprint of [relevant](Edits::Relevant) edits.
     pub(super) relevant: String,
     pub(super) parts: Parts,
-    /// The value of [`Constraints::digest`].
-    pub(super) constraints: String,
     /// The name of the round's slot, if it gets one.
     pub(super) slot: String,
     /// Whether the server was a standby at the round's start.
@@ -50,18 +47,10 @@ impl Round {
         let all = fingerprint(names(), Edits::All);
         let relevant = fingerprint(names(), Edits::Relevant);
         let parts = Parts::sql(names());
-        let constraints = Constraints::digest(names());
         let sql = format!(
-            "{PREAMBLE} SELECT {all}, {relevant}, {parts}, {constraints}, pg_is_in_recovery(), {HAS_PLPGSQL}"
+            "{PREAMBLE} SELECT {all}, {relevant}, {parts}, pg_is_in_recovery(), {HAS_PLPGSQL}"
         );
-        let [
-            of_all,
-            relevant,
-            parts,
-            constraints,
-            is_standby,
-            has_plpgsql,
-        ] = db.query_one(&sql).await?;
+        let [of_all, relevant, parts, is_standby, has_plpgsql] = db.query_one(&sql).await?;
         state.is_standby.send_replace(is_standby == "t");
         let is_revoked = rights::is_revoked(db, &state.shown, state.is_revoked).await?;
         state.set_revoked(is_revoked);
@@ -74,7 +63,6 @@ impl Round {
             holds: format!("{all} = {}", escape_literal(&of_all)),
             relevant,
             parts: Parts::parse(&parts)?,
-            constraints,
         };
         // A list that has vanished during the description would be noted with all columns.
         if round.tables.iter().any(|table| table.has_list) && !round.still_holds(db).await? {

@@ -65,7 +65,7 @@ async fn follow_slot(
     successor: &mut Option<Successor>,
 ) -> Result<Infallible, Error> {
     let queue = Queue::default();
-    let check = StreamCheck::new(plan, &round.slot, &round.constraints);
+    let check = StreamCheck::new(plan, &round.slot);
     let enums = Enums::read(waiting.db, &round.tables).await?;
     let (description, descriptions) = watch::channel(Arc::new(Description::new(round, enums)));
     let publishing = async {

@@ -155,10 +155,12 @@ fn stream_notices_new_and_dropped_constraints() {
         CREATE TABLE t(id int PRIMARY KEY, x int, y int, old int UNIQUE REFERENCES t)";
     let db = installed("", sql);
     let (_, driver) = watched(&db.url(), &["t"]).spawn().unwrap();
-    db.sql(
-        "ALTER TABLE t DROP CONSTRAINT t_old_key, DROP CONSTRAINT t_old_fkey, ADD UNIQUE (x), ADD FOREIGN KEY (x, y) REFERENCES p;
-        CREATE UNIQUE INDEX ON p(b)",
-    );
+    db.sql("ALTER TABLE t DROP CONSTRAINT t_old_fkey, DROP CONSTRAINT t_old_key, ADD UNIQUE (x), ADD FOREIGN KEY (x, y) REFERENCES p");
+    until("the unique index", || {
+        driver.schema().get("t").unwrap()[1].is_unique
+    });
+    // From now on, only the digest can reveal a change, here in a table that is not watched.
+    db.sql("CREATE UNIQUE INDEX ON p(b)");
     let (_, fresh) = watched(&db.url(), &["t"]).spawn().unwrap();
     let expected = fresh.schema().get("t").unwrap();
     assert!(expected[1].is_unique && expected[2].foreign_keys[0].is_unique_alone);

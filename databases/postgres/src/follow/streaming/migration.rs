@@ -36,12 +36,10 @@ impl Streaming<'_> {
                 (new, tables) = self.describe(&transactions).await?;
             }
         }
-        self.check.note_constraints(&new.round.constraints);
+        self.check.forget_constraints();
         // The read comes later, so it has the transactions that were decoded by the old description.
         self.description.send_replace(Arc::new(new));
         if tables.is_empty() {
-            // The columns are the same, but they may have got an index or a foreign key.
-            self.state.describe(&self.description().round.tables);
             return Ok(transactions);
         }
         self.reload(&tables, transactions)
