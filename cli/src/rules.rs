@@ -30,7 +30,7 @@ mod users;
 pub(crate) mod value;
 
 pub(crate) use self::plan::{
-    Catalog, Keyed, Plan, Spellings, has_columns, needed_columns, resolve, spell, table_name,
+    Catalog, Keyed, Plan, Spellings, TableNames, has_columns, needed_columns, resolve, table_name,
 };
 pub(crate) use self::policy::Policy;
 pub(crate) use self::rows::Rows;

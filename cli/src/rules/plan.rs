@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use kvwatch::Selector;
 
-pub(crate) use self::catalog::{Catalog, Spellings, spell, table_name};
+pub(crate) use self::catalog::{Catalog, Spellings, TableNames, table_name};
 use self::error::PlanError;
 pub(crate) use self::surprises::Findings;
 use self::tables::Planner;

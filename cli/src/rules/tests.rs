@@ -27,6 +27,10 @@ impl Server {
     }
 
     fn plan(lines: &[&str]) -> Plan {
+        Self::plan_for(&["t", "u"], lines)
+    }
+
+    fn plan_for(tables: &[&str], lines: &[&str]) -> Plan {
         let flags = lines
             .iter()
             .map(|line| format!("--{}", line.replacen(' ', "=", 1)));
@@ -41,9 +45,11 @@ impl Server {
             ..Column::default()
         });
         let schema = Schema::default();
-        schema.set("t", columns.clone());
-        schema.set("u", columns);
-        let catalog = Catalog::read(&Self::followed(), Some(&schema), None);
+        for name in tables {
+            schema.set(name, columns.clone());
+        }
+        let followed = Selector::any(tables.iter().map(|name| table(name)));
+        let catalog = Catalog::read(&followed, Some(&schema), None);
         resolve(&args.keys, &catalog).unwrap().0
     }
 
@@ -159,4 +165,20 @@ fn start_skips_the_rows_of_a_linked_table() {
 fn conditions_are_checked_also_without_a_link() {
     let error = start_without_links("grant t.id=links.a if b=1").unwrap_err();
     assert!(error.to_string().contains("no column"), "{error}");
+}
+
+#[test]
+fn a_thousand_children_follow_their_parent() {
+    let children = Vec::from_iter((0..1000).map(|nth| format!("t{nth}")));
+    let rules = Vec::from_iter(children.iter().map(|name| format!("grant {name}.a=u.id")));
+    let tables = Vec::from_iter(children.iter().map(String::as_str).chain(["u"]));
+    let lines = Vec::from_iter(
+        rules
+            .iter()
+            .map(String::as_str)
+            .chain(["grant u.a=token.sub"]),
+    );
+    let plan = Server::plan_for(&tables, &lines);
+    let order = Vec::from_iter(plan.policy.rules.iter().map(|rule| rule.table));
+    assert_eq!(order, Vec::from_iter(iter::once(1000).chain(0..1000)));
 }

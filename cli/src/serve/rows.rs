@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 
 use super::claim::Tables;
 use crate::database::find_column;
-use crate::rules::{Window, Windows, intersect, spell};
+use crate::rules::{TableNames, Window, Windows, intersect};
 use crate::source::Origin;
 
 /// Each window costs a pass over its keys.
@@ -76,7 +76,7 @@ fn prefix(
     origin: &Origin,
     terms: &Terms,
 ) -> Result<Vec<u8>, String> {
-    let whole_table = || RowKey::new(spell(&rows.table, &origin.selector));
+    let whole_table = || RowKey::new(TableNames::new(&origin.selector).spell(&rows.table));
     // An error would tell a visitor about the columns of a private table.
     let public = terms.lease.as_ref().filter(|_| terms.is_visitor);
     if public.is_some_and(|lease| !lease.announced().covers(&whole_table().prefix())) {

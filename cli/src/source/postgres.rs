@@ -12,7 +12,7 @@ use super::store::Follower;
 use crate::args::Keys;
 use crate::database::postgres::{choose, explain, sql_name};
 use crate::error::Error;
-use crate::rules::{has_columns, needed_columns};
+use crate::rules::{TableNames, has_columns, needed_columns};
 
 const POLL: Duration = Duration::from_secs(1);
 
@@ -66,9 +66,10 @@ pub(super) async fn open(
     if !keys.columns.is_empty() && !keys.prefixes.is_empty() {
         described = describe(connection, &tables)?;
     }
+    let followed = TableNames::new(&selector);
     for table in &described {
-        refuse_renamed(keys, &selector, table)?;
-        if let Some(columns) = needed_columns(keys, &selector, &table.name, &table.columns) {
+        refuse_renamed(keys, &followed, table)?;
+        if let Some(columns) = needed_columns(keys, &followed, &table.name, &table.columns) {
             watched = watched
                 .table_at_most(&sql_name(&table.name), columns)
                 .map_err(explain)?;
@@ -100,7 +101,7 @@ pub(super) async fn open(
 }
 
 /// Refuses a table that nobody has named, if `--columns` covers only its former name.
-fn refuse_renamed(keys: &Keys, followed: &Selector, table: &TableReport) -> Result<(), Error> {
+fn refuse_renamed(keys: &Keys, followed: &TableNames, table: &TableReport) -> Result<(), Error> {
     if keys.are_named() {
         return Ok(());
     }

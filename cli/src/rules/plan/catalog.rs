@@ -13,6 +13,7 @@ pub(crate) type Spellings = BTreeMap<(String, String), Result<Cell, String>>;
 #[derive(Clone, Debug)]
 pub(crate) struct Catalog {
     pub(crate) followed: Selector,
+    pub(super) tables: TableNames,
     /// Only a database has them.
     pub(super) columns: Option<BTreeMap<String, Vec<Column>>>,
     /// The tables and names of the columns that only an earlier catalog had.
@@ -46,10 +47,14 @@ impl Catalog {
             }
             Some((table, columns))
         };
-        let tables = followed.parts().filter_map(table_name);
-        let columns = schema.map(|schema| tables.filter_map(|table| read(schema, table)).collect());
+        let tables = TableNames::new(followed);
+        let columns = schema.map(|schema| {
+            let names = tables.0.iter().cloned();
+            names.filter_map(|table| read(schema, table)).collect()
+        });
         Self {
             followed: followed.clone(),
+            tables,
             columns,
             lost,
             generated: schema.map(Schema::generated).unwrap_or_default(),
@@ -77,11 +82,7 @@ impl Catalog {
 
     /// Whether the source has a table of this name.
     pub(super) fn follows(&self, name: &str) -> bool {
-        let name = spell(name, &self.followed);
-        self.followed
-            .parts()
-            .filter_map(table_name)
-            .any(|table| table == name)
+        self.tables.0.contains(&self.tables.spell(name))
     }
 }
 
@@ -94,20 +95,30 @@ pub(crate) fn table_name(part: SelectorPart<'_>) -> Option<String> {
     Some(RowKey::parse(prefix).ok()?.table().to_owned())
 }
 
-/// Databases ignore the case of a name and their default schema, and keys do not.
-pub(crate) fn spell(name: &str, followed: &Selector) -> String {
-    let tables = BTreeSet::from_iter(followed.parts().filter_map(table_name));
-    let plain = name.trim_start_matches("public.").replace('"', "");
-    let find = |name: &str| {
-        let similar = || tables.iter().find(|table| table.eq_ignore_ascii_case(name));
-        tables.get(name).or_else(similar)
-    };
-    let mut in_schemas = tables.iter().filter(|table| {
-        table
-            .split_once('.')
-            .is_some_and(|(_, table)| table.eq_ignore_ascii_case(&plain))
-    });
-    let only = in_schemas.next().filter(|_| in_schemas.next().is_none());
-    let found = find(name).or_else(|| find(&plain)).or(only);
-    found.map_or(name, String::as_str).to_owned()
+/// The names of the tables that a selector covers, as keys spell them.
+#[derive(Clone, Debug)]
+pub(crate) struct TableNames(BTreeSet<String>);
+
+impl TableNames {
+    pub(crate) fn new(followed: &Selector) -> Self {
+        Self(followed.parts().filter_map(table_name).collect())
+    }
+
+    /// Databases ignore the case of a name and their default schema, and keys do not.
+    pub(crate) fn spell(&self, name: &str) -> String {
+        let tables = &self.0;
+        let plain = name.trim_start_matches("public.").replace('"', "");
+        let find = |name: &str| {
+            let similar = || tables.iter().find(|table| table.eq_ignore_ascii_case(name));
+            tables.get(name).or_else(similar)
+        };
+        let mut in_schemas = tables.iter().filter(|table| {
+            table
+                .split_once('.')
+                .is_some_and(|(_, table)| table.eq_ignore_ascii_case(&plain))
+        });
+        let only = || in_schemas.next().filter(|_| in_schemas.next().is_none());
+        let found = find(name).or_else(|| find(&plain)).or_else(only);
+        found.map_or(name, String::as_str).to_owned()
+    }
 }

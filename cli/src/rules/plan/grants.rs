@@ -1,5 +1,7 @@
 //! The check of `--grant`, `--set` and `--alias` against the schema.
 
+use std::collections::BTreeSet;
+
 use kvwatch_rows::schema::{Column, Kind};
 
 use super::error::{Cause, PlanError};
@@ -9,10 +11,17 @@ use crate::rules::list::List;
 use crate::rules::policy::{Claim, Compared, Edge, Layout, Rule, Source};
 use crate::rules::value::Shape;
 
+/// A rule that is not resolved yet, with the positions of its table and of the tables that it reads.
+struct Pending<'a> {
+    table: usize,
+    flag: &'a RuleFlag,
+    sources: Vec<usize>,
+}
+
 impl Planner<'_> {
     /// Adds all served tables, and resolves their rules.
     pub(super) fn add_rules(&mut self) -> Result<(), PlanError> {
-        let mut pending: Vec<(usize, &RuleFlag)> = Vec::new();
+        let mut flags: Vec<(usize, &RuleFlag)> = Vec::new();
         for flag in &self.keys.rules.grants {
             let nth = self.add(&flag.table);
             if flag
@@ -22,40 +31,45 @@ impl Planner<'_> {
             {
                 return Err(Cause::TwoTargets(flag.table.clone()).at(&flag.label));
             }
-            pending.push((nth, flag));
+            flags.push((nth, flag));
         }
         self.check_aliases()?;
-        if !pending.is_empty() {
-            if pending
-                .iter()
-                .all(|(nth, _)| self.policy.tables[*nth].is_set)
-            {
+        if !flags.is_empty() {
+            if flags.iter().all(|(nth, _)| self.policy.tables[*nth].is_set) {
                 return Err(Cause::OnlySets.at("--set"));
             }
             self.add_served()?;
             self.add_wheres()?;
         }
+        self.add_in_order(flags)
+    }
+
+    /// Resolves the rules of each table after those of the tables that they read.
+    fn add_in_order(&mut self, flags: Vec<(usize, &RuleFlag)>) -> Result<(), PlanError> {
+        let mut pending = Vec::new();
+        for (table, flag) in flags {
+            let sources = Vec::from_iter(flag.sources().filter_map(|name| self.find(name)));
+            self.sources.extend(&sources);
+            pending.push(Pending {
+                table,
+                flag,
+                sources,
+            });
+        }
         loop {
-            let is_pending = |name: &String| {
-                pending
-                    .iter()
-                    .any(|(table, _)| Some(*table) == self.find(name))
+            let mut is_pending = vec![false; self.policy.tables.len()];
+            for rule in &pending {
+                is_pending[rule.table] = true;
+            }
+            let waits = |rule: &&Pending<'_>| rule.sources.iter().any(|source| is_pending[*source]);
+            let waiting = BTreeSet::from_iter(pending.iter().filter(waits).map(|rule| rule.table));
+            let mut tables = pending.iter().map(|rule| rule.table);
+            let Some(nth) = tables.find(|table| !waiting.contains(table)) else {
+                let first = pending.iter().find(waits);
+                return first.map_or(Ok(()), |rule| Err(Cause::Cycle.at(&rule.flag.label)));
             };
-            let waiting = Vec::from_iter(
-                pending
-                    .iter()
-                    .filter(|(_, flag)| flag.sources().any(is_pending)),
-            );
-            let ready = pending
-                .iter()
-                .find(|(table, _)| waiting.iter().all(|(other, _)| other != table));
-            let Some(&(nth, _)) = ready else {
-                return waiting
-                    .first()
-                    .map_or(Ok(()), |(_, flag)| Err(Cause::Cycle.at(&flag.label)));
-            };
-            let own = pending.extract_if(.., |(table, _)| *table == nth);
-            let flags = Vec::from_iter(own.map(|(_, flag)| flag));
+            let own = pending.extract_if(.., |rule| rule.table == nth);
+            let flags = Vec::from_iter(own.map(|rule| rule.flag));
             self.add_table(nth, &flags)?;
         }
     }
@@ -84,17 +98,13 @@ impl Planner<'_> {
         for name in &self.keys.tables {
             self.add(name);
         }
+        let rules = self.keys.rules.grants.iter();
+        let granted = BTreeSet::from_iter(rules.filter_map(|rule| self.find(&rule.table)));
         for (nth, table) in self.policy.tables.iter().enumerate() {
             if !self.catalog.follows(&table.original) {
                 return Err(Cause::NoTable(table.original.clone()).at("--grant"));
             }
-            if !self
-                .keys
-                .rules
-                .grants
-                .iter()
-                .any(|rule| self.find(&rule.table) == Some(nth))
-            {
+            if !granted.contains(&nth) {
                 self.warnings.insert(format!(
                     "no user gets rows of `{}`: add a --grant for it",
                     table.name
@@ -106,20 +116,16 @@ impl Planner<'_> {
 
     /// Resolves all rules of one table.
     fn add_table(&mut self, nth: usize, flags: &[&RuleFlag]) -> Result<(), PlanError> {
-        let key = self
-            .keys
-            .key_columns
-            .iter()
-            .find(|flag| self.find(&flag.table) == Some(nth));
-        let starts_with_group = match (flags, key) {
+        let has_key = self.has_key_flag(nth);
+        let starts_with_group = match flags {
             _ if self.policy.tables[nth].is_set => {
                 self.policy.tables[nth].leading.clear();
                 false
             }
-            ([only], _) if only.comparisons.len() <= 1 => self
-                .imply_key(nth, only, key.is_some())
+            [only] if only.comparisons.len() <= 1 => self
+                .imply_key(nth, only, has_key)
                 .map_err(|cause| cause.at(&only.label))?,
-            ([flag] | [_, flag, ..], None) => {
+            [flag] | [_, flag, ..] if !has_key => {
                 return Err(Cause::NoKey(self.policy.tables[nth].name.clone()).at(&flag.label));
             }
             _ => false,
@@ -293,10 +299,9 @@ impl Planner<'_> {
             let mut scalars = rule.joined.iter().filter(|own| own.list.is_none());
             scalars.any(|own| own.name == column.name)
         };
-        let mut sources = self.keys.rules.grants.iter().flat_map(RuleFlag::sources);
         self.key(rule.table).next().is_some()
             && self.key(rule.table).all(is_compared)
-            && sources.all(|name| self.find(name) != Some(rule.table))
+            && !self.sources.contains(&rule.table)
     }
 
     /// Whether a rule inherits from links that name the key of its table, and reads nothing else of a row.

@@ -72,11 +72,8 @@ impl Planner<'_> {
             findings.add(&flag.label, self.columns_of_set(flag));
         }
         for set in &self.keys.rules.sets {
-            if !self
-                .policy
-                .granting()
-                .any(|table| self.find(&set.name) == Some(table))
-            {
+            let nth = self.find(&set.name);
+            if !self.policy.granting().any(|table| nth == Some(table)) {
                 let label = &set.label;
                 findings.warnings.insert(format!("{label}: no rule uses it, and a set is never served: compare with it, or make it an --alias"));
             }
@@ -115,8 +112,7 @@ impl Planner<'_> {
             alias.name
         );
         // Two rules need a key, and a table may have only one.
-        let mut keys = self.keys.key_columns.iter();
-        let key = if keys.any(|flag| self.find(&flag.table) == Some(nth)) {
+        let key = if self.has_key_flag(nth) {
             String::new()
         } else {
             format!(", with `key {}={}`", alias.name, table.leading.join(","))

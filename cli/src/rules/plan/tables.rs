@@ -2,11 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kvwatch::Selector;
 use kvwatch_rows::encoding::{Cell, table_prefix};
 use kvwatch_rows::schema::{Column, Kind};
 
-use super::catalog::{Catalog, spell};
+use super::catalog::{Catalog, TableNames};
 use super::error::{Cause, PlanError};
 use crate::args::{KeyColumns, Keys, Label};
 use crate::database::find_column;
@@ -27,6 +26,8 @@ pub(super) struct Planner<'a> {
     pub(super) policy: Policy,
     /// The conditions of `--where` beside rules, by the name that they test. It may be a table that only sets use.
     pub(super) wheres: BTreeMap<String, Vec<Condition>>,
+    /// The positions of the tables that any rule compares with, or uses as a role.
+    pub(super) sources: BTreeSet<usize>,
     pub(super) warnings: BTreeSet<String>,
     /// The types and words that the server must spell.
     pub(super) constants: BTreeSet<(String, String)>,
@@ -40,6 +41,7 @@ impl<'a> Planner<'a> {
             catalog,
             policy: Policy::default(),
             wheres: BTreeMap::new(),
+            sources: BTreeSet::new(),
             warnings: BTreeSet::new(),
             constants: BTreeSet::new(),
         };
@@ -67,7 +69,7 @@ impl<'a> Planner<'a> {
     pub(super) fn spell(&self, name: &str) -> String {
         match self.keys.rules.alias(name) {
             Some(alias) => alias.name.clone(),
-            None => spell(name, &self.catalog.followed),
+            None => self.catalog.tables.spell(name),
         }
     }
 
@@ -80,9 +82,15 @@ impl<'a> Planner<'a> {
             .position(|table| table.name == name)
     }
 
+    /// Whether `--key` names this table. Those tables were [added first](Self::new).
+    pub(super) fn has_key_flag(&self, nth: usize) -> bool {
+        nth < self.keys.key_columns.len()
+    }
+
     /// Like [`find`](Self::find), but a set stands in for a table that is not served.
     pub(super) fn find_or_set(&self, name: &str) -> Option<usize> {
-        let is_its_set = |table: &Table| table.is_set && table.original == self.spell(name);
+        let spelled = self.spell(name);
+        let is_its_set = |table: &Table| table.is_set && table.original == spelled;
         self.find(name)
             .or_else(|| self.policy.tables.iter().position(is_its_set))
     }
@@ -90,7 +98,7 @@ impl<'a> Planner<'a> {
     /// Like [`find`](Self::find), but adds a table that is missing.
     pub(super) fn add(&mut self, name: &str) -> usize {
         self.find(name).unwrap_or_else(|| {
-            let original = spell(self.keys.rules.original(name), &self.catalog.followed);
+            let original = self.catalog.tables.spell(self.keys.rules.original(name));
             let name = self.spell(name);
             self.policy.tables.push(Table {
                 is_set: self.keys.rules.sets.iter().any(|set| set.name == name),
@@ -161,13 +169,10 @@ impl<'a> Planner<'a> {
             self.show_only(flag)
                 .map_err(|cause| cause.at(&flag.label))?;
         }
+        let limited =
+            BTreeSet::from_iter(self.keys.columns.iter().map(|flag| self.spell(&flag.table)));
+        let hides = |name: &str| limited.contains(&self.spell(name));
         for alias in &self.keys.rules.aliases {
-            let hides = |name: &str| {
-                self.keys
-                    .columns
-                    .iter()
-                    .any(|flag| self.spell(&flag.table) == self.spell(name))
-            };
             if hides(&alias.table) && !hides(&alias.name) {
                 return Err(
                     Cause::AliasShowsMore(alias.name.clone(), alias.table.clone()).at(&alias.label),
@@ -253,11 +258,11 @@ impl<'a> Planner<'a> {
 /// The columns of a table that the flags show or compare, or `None` for all.
 pub(crate) fn needed_columns(
     keys: &Keys,
-    followed: &Selector,
+    followed: &TableNames,
     table: &str,
     all: &[String],
 ) -> Option<Vec<String>> {
-    let is_table = |name: &str| spell(keys.rules.original(name), followed) == table;
+    let is_table = |name: &str| followed.spell(keys.rules.original(name)) == table;
     // If the table itself hides columns, each of its aliases must list its own.
     if !has_columns(keys, followed, table) {
         return None;
@@ -277,9 +282,9 @@ pub(crate) fn needed_columns(
 }
 
 /// Whether `--columns` names the table itself, and not only an alias of it.
-pub(crate) fn has_columns(keys: &Keys, followed: &Selector, table: &str) -> bool {
+pub(crate) fn has_columns(keys: &Keys, followed: &TableNames, table: &str) -> bool {
     let mut names = keys.columns.iter().map(|flag| &flag.table);
     names.any(|name| {
-        keys.rules.alias(name).is_none() && spell(keys.rules.original(name), followed) == table
+        keys.rules.alias(name).is_none() && followed.spell(keys.rules.original(name)) == table
     })
 }
