@@ -11,6 +11,14 @@ use super::key::{FOREIGN_KEYS, IS_UNIQUE, parse_foreign_keys};
 use super::name::Name;
 use crate::error::Error;
 
+/// A query for the foreign keys of the tables in `roots`.
+///
+/// A key has a copy for each partition of the referenced table, which would only add work. A watched partition has its own keys as
+/// such copies, so it keeps them all.
+const OF_ROOTS: &str = "SELECT conrelid, conkey, confrelid, confkey FROM pg_constraint
+    WHERE conrelid = ANY(ARRAY(TABLE roots)) AND contype = 'f' AND (conparentid = 0
+        OR conrelid = ANY(ARRAY(SELECT oid FROM pg_class WHERE oid = ANY(ARRAY(TABLE roots)) AND relispartition)))";
+
 /// The constraints of one column.
 #[derive(Clone, Default)]
 pub(crate) struct ColumnConstraints {
@@ -25,16 +33,13 @@ impl Constraints {
     /// An expression that changes with the constraints. It costs far less than [`sql`](Self::sql), and is never empty.
     pub(crate) fn digest<'a>(names: impl Iterator<Item = &'a Name>) -> String {
         let roots = Vec::from_iter(names.map(Name::oid)).join(", ");
-        // A foreign key has a copy for each partition of the referenced table, which would only add work. A watched partition
-        // has its own keys as such copies.
+        // No subquery depends on a row, so each runs once, however stale the catalog's statistics are.
         format!(
-            "(WITH tables(roots) AS MATERIALIZED (SELECT ARRAY[{roots}]), foreign_keys AS (
-                SELECT conrelid, conkey, confrelid, confkey FROM pg_constraint, tables WHERE conrelid = ANY(roots) AND contype = 'f'
-                    AND (conparentid = 0 OR conrelid = ANY(ARRAY(SELECT oid FROM pg_class WHERE oid = ANY(roots) AND relispartition)))
-            ) SELECT coalesce({DIGEST}, 'none') FROM (
+            "(WITH roots AS MATERIALIZED (SELECT unnest(ARRAY[{roots}])), foreign_keys AS MATERIALIZED ({OF_ROOTS})
+            SELECT coalesce({DIGEST}, 'none') FROM (
                 SELECT conrelid, (conkey, confrelid, confkey)::text FROM foreign_keys
-                UNION ALL SELECT indrelid, (indkey, indnkeyatts, indisvalid, indpred IS NULL)::text FROM pg_index, tables
-                    WHERE indrelid = ANY(roots || ARRAY(SELECT confrelid FROM foreign_keys)) AND indisunique
+                UNION ALL SELECT indrelid, (indkey, indnkeyatts, indisvalid, indpred IS NULL)::text FROM pg_index
+                    WHERE indrelid = ANY(ARRAY(TABLE roots UNION SELECT confrelid FROM foreign_keys)) AND indisunique
             ) facts(oid, fact))"
         )
     }
@@ -43,9 +48,9 @@ impl Constraints {
     pub(crate) fn sql<'a>(names: impl Iterator<Item = &'a Name>) -> String {
         let roots = Vec::from_iter(names.map(Name::oid)).join(", ");
         format!(
-            "(WITH tables(roots) AS MATERIALIZED (SELECT ARRAY[{roots}]), constrained(attrelid, attnum) AS MATERIALIZED (
-                SELECT conrelid, unnest(conkey) FROM pg_constraint, tables WHERE conrelid = ANY(roots) AND contype = 'f'
-                UNION SELECT indrelid, indkey[0] FROM pg_index, tables WHERE indrelid = ANY(roots) AND indisunique
+            "(WITH roots AS MATERIALIZED (SELECT unnest(ARRAY[{roots}])), constrained(attrelid, attnum) AS MATERIALIZED (
+                SELECT conrelid, unnest(conkey) FROM ({OF_ROOTS}) foreign_keys
+                UNION SELECT indrelid, indkey[0] FROM pg_index WHERE indrelid = ANY(ARRAY(TABLE roots)) AND indisunique
             ) SELECT to_json(ARRAY(
                 SELECT json_build_array(attrelid::int8, attnum, {IS_UNIQUE}, {FOREIGN_KEYS}::text) FROM constrained)))"
         )
