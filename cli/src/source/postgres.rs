@@ -91,11 +91,8 @@ pub(super) async fn open(
         }
         Err(error) => return Err(explain(error)),
     };
-    let mut opened = Origin::new(
-        driver.source(),
-        &POSTGRES,
-        Follower::Postgres(driver.into()),
-    );
+    let source = driver.source();
+    let mut opened = Origin::new(source, &POSTGRES, Follower::Postgres(driver.into()));
     opened.selector = selector;
     Ok(opened)
 }
