@@ -96,6 +96,15 @@ class OrderTest(ReloadTest):
         self.advance_to_last_commit()
         self.assertEqual(summary(self.drain()), ["ready"])
 
+    def test_the_printed_command_repairs_a_drop(self):
+        self.load("notes")
+        self.drain()
+        self.execute("DROP TABLE notes")
+        [flags] = re.findall("`kvwatch install URL (.*?)`", self.probe(status=1))
+        self.assertIn("The slot is repaired", self.kvwatch("install", self.url, *shlex.split(flags), status=1))
+        self.assertEqual(summary(self.drain()), LOAD)
+        self.probe()
+
     def test_some_slots_need_a_whole_load(self):
         self.assertIn("name it with --load", self.kvwatch("install", self.url, "--slot=mail", "--load=events", "--table=notes", status=1))
         self.execute("ALTER TABLE events RENAME TO mails")

@@ -450,18 +450,20 @@ impl State {
         self.require_own(name)?;
         self.require_intact(name)?;
         self.require_record(name)?;
-        let install = format!("`kvwatch install URL --slot {name} --table NAME`");
+        let install = format!("kvwatch install URL --slot {name}");
         let Some((slot, publication)) = self.slot.as_ref().zip(self.publication.as_ref()) else {
             let cause = "it does not exist: it was never installed, or a failover, a restore or somebody has removed it";
             return Err(missed(
                 name,
-                format!("{cause}. Run {install} to start at the present"),
+                format!("{cause}. Run `{install} --table NAME` to start at the present"),
             ));
         };
         if let Some(gap) = publication.gap() {
             return Err(missed(
                 name,
-                format!("{gap}. Run {install} to continue with the changes that the slot has"),
+                format!(
+                    "{gap}. Run `{install}`, with --table for each table that should return, to continue with the changes that the slot has"
+                ),
             ));
         }
         for member in &publication.members {
