@@ -28,6 +28,10 @@ class ReloadTest(LoadTest):
 
 
 class OrderTest(ReloadTest):
+    def install_as_printed(self, status):
+        [flags] = re.findall("`kvwatch install URL (.*?)`", self.probe(status=1))
+        return self.kvwatch("install", self.url, *shlex.split(flags), status=status)
+
     def test_only_the_named_tables_load(self):
         self.drain()
         self.assertEqual(self.record()["version"], 2)
@@ -100,9 +104,16 @@ class OrderTest(ReloadTest):
         self.load("notes")
         self.drain()
         self.execute("DROP TABLE notes")
-        [flags] = re.findall("`kvwatch install URL (.*?)`", self.probe(status=1))
-        self.assertIn("The slot is repaired", self.kvwatch("install", self.url, *shlex.split(flags), status=1))
+        self.assertIn("The slot is repaired", self.install_as_printed(status=1))
         self.assertEqual(summary(self.drain()), LOAD)
+        self.probe()
+
+    def test_the_printed_command_brings_a_replaced_table_back(self):
+        self.load("notes")
+        self.drain()
+        self.execute("DROP TABLE events, notes; CREATE TABLE notes(id integer PRIMARY KEY); INSERT INTO notes VALUES(3)")
+        self.install_as_printed(status=1)
+        self.assertEqual(summary(self.drain()), ["reset", "state notes/3", "ready"])
         self.probe()
 
     def test_some_slots_need_a_whole_load(self):

@@ -459,10 +459,13 @@ impl State {
             ));
         };
         if let Some(gap) = publication.gap() {
+            // A dropped table can return only if a table has its name again.
+            let flag = |table| format!(" --table {}", for_shell(table));
+            let tables = String::from_iter(publication.usurpers.iter().map(flag));
             return Err(missed(
                 name,
                 format!(
-                    "{gap}. Run `{install}`, with --table for each table that should return, to continue with the changes that the slot has"
+                    "{gap}. Run `{install}{tables}` to continue with the changes that the slot has"
                 ),
             ));
         }
