@@ -1,8 +1,6 @@
 """The checks of a job after a migration: `status --slot`, `--once` and `/readyz`."""
 
 import json
-import re
-import shlex
 
 import psycopg
 from processes import KVWATCH, eventually
@@ -66,8 +64,7 @@ class WrongCopyTest(Probed, OutdatedTest):
         self.assertEqual(self.drain(status=1), [])
         self.listen()
         self.expect("503 stale", ready=0)
-        [advice] = re.findall("`kvwatch (.*)`", self.probe(status=1))
-        self.kvwatch(*shlex.split(advice.replace("URL", self.url)))
+        self.follow_advice()
         self.expect_idle()
         self.probe()
 

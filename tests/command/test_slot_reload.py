@@ -26,12 +26,13 @@ class ReloadTest(LoadTest):
     def probe(self, status=0, url=None):
         return self.kvwatch("status", url or self.url, "--slot=mail", status=status)
 
+    def follow_advice(self, status=0):
+        """Runs the command that a failing `status` prints."""
+        [advice] = re.findall("`kvwatch (.*)`", self.probe(status=1))
+        return self.kvwatch(*shlex.split(advice.replace("URL", self.url)), status=status)
+
 
 class OrderTest(ReloadTest):
-    def install_as_printed(self, status):
-        [flags] = re.findall("`kvwatch install URL (.*?)`", self.probe(status=1))
-        return self.kvwatch("install", self.url, *shlex.split(flags), status=status)
-
     def test_only_the_named_tables_load(self):
         self.drain()
         self.assertEqual(self.record()["version"], 2)
@@ -104,7 +105,7 @@ class OrderTest(ReloadTest):
         self.load("notes")
         self.drain()
         self.execute("DROP TABLE notes")
-        self.assertIn("The slot is repaired", self.install_as_printed(status=1))
+        self.assertIn("The slot is repaired", self.follow_advice(status=1))
         self.assertEqual(summary(self.drain()), LOAD)
         self.probe()
 
@@ -112,7 +113,7 @@ class OrderTest(ReloadTest):
         self.load("notes")
         self.drain()
         self.execute("DROP TABLE events, notes; CREATE TABLE notes(id integer PRIMARY KEY); INSERT INTO notes VALUES(3)")
-        self.install_as_printed(status=1)
+        self.follow_advice(status=1)
         self.assertEqual(summary(self.drain()), ["reset", "state notes/3", "ready"])
         self.probe()
 
