@@ -205,6 +205,16 @@ impl Builder {
     /// ```
     pub fn start_revision(mut self, last_committed: Revision) -> Self {
         self.config.start_revision = last_committed;
+        self.config.has_start_revision = true;
+        self
+    }
+
+    /// Starts at `revision` of another hub, whose revisions this engine reuses. If those start over at each restart,
+    /// this engine's revisions do too.
+    #[doc(hidden)]
+    pub fn derived_from(mut self, original: &Hub, revision: Revision) -> Self {
+        self.config.start_revision = revision;
+        self.config.has_start_revision = original.has_start_revision();
         self
     }
 
@@ -299,6 +309,7 @@ impl Builder {
     pub fn same_limits(&self) -> Self {
         let config = Config {
             start_revision: 0,
+            has_start_revision: false,
             epochs: Config::default().epochs,
             keys: self.config.keys.clone(),
             replay: ReplaySource::new(None),

@@ -218,6 +218,14 @@ impl Hub {
         self.engine.pipeline().revisions.numbering.get()
     }
 
+    /// Whether the builder got a [`start_revision`](crate::Builder::start_revision). Otherwise the revisions start
+    /// over at each restart.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_start_revision(&self) -> bool {
+        self.engine.pipeline().config.has_start_revision
+    }
+
     /// The keys that can be watched.
     #[doc(hidden)]
     #[must_use]

@@ -21,6 +21,8 @@ pub(crate) struct Config {
     pub(crate) ingress_bytes: usize,
     pub(crate) max_watchers: usize,
     pub(crate) start_revision: Revision,
+    /// Whether the builder got a start revision, even 0. Otherwise the revisions start over at each restart.
+    pub(crate) has_start_revision: bool,
     pub(crate) sparse_revisions: bool,
     pub(crate) epochs: Epochs,
     /// The keys that the publisher knows about.
@@ -46,6 +48,7 @@ impl Default for Config {
             ingress_bytes: 8 * 1024 * 1024,
             max_watchers: usize::MAX,
             start_revision: 0,
+            has_start_revision: false,
             sparse_revisions: false,
             epochs: Epochs::new(random_epoch()),
             keys: Selector::all(),

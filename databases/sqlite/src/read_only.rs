@@ -9,13 +9,12 @@ mod schedule;
 mod tables;
 
 use std::collections::HashMap;
-use std::hash::{BuildHasher as _, RandomState};
 use std::path::{self, Path};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kvwatch::source::{Freshness, Sink};
-use kvwatch::{Builder, Hub, Lineage};
+use kvwatch::{Builder, Hub};
 use rusqlite::Connection;
 
 pub use self::driver::ReadOnlyDriver;
@@ -203,11 +202,7 @@ impl ReadOnly {
             evidence: Some(version.evidence()),
         };
         // Revisions of another run mean other states, whatever the caller has set.
-        let engine = self.engine.epoch(RandomState::new().hash_one(()));
-        let (publisher, hub) = engine
-            .continues(Lineage::default())
-            .start_revision(0)
-            .spawn()?;
+        let (publisher, hub) = self.engine.same_limits().spawn()?;
         let reader = TableReader::in_memory(Arc::clone(&latest));
         let schema = self.tables.schema.clone();
         let wants_proof = Arc::default();

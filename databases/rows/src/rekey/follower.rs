@@ -60,7 +60,7 @@ impl Attached {
     fn publisher(&self, derivation: &mut impl Derivation) -> Result<Publisher, RekeyError> {
         let followed = derivation.start(self.mirror.selector(), &self.rows.view)?;
         let builder = Builder::new()
-            .start_revision(self.rows.view.revision())
+            .derived_from(&self.mirror.hub(), self.rows.view.revision())
             .followed_keys(followed);
         Ok(builder.spawn().map_err(Cause::engine)?.0)
     }
