@@ -45,7 +45,9 @@ struct EndAfterFailure<'a, D>(&'a Core<D>);
 impl<D> Drop for EndAfterFailure<'_, D> {
     fn drop(&mut self) {
         if self.0.syncs.check::<()>().is_err() {
-            _ = self.0.publishing.lock().close(Duration::ZERO);
+            let mut publishing = self.0.publishing.lock();
+            publishing.is_in_doubt = true;
+            _ = publishing.close(Duration::ZERO);
         }
     }
 }
@@ -124,7 +126,9 @@ impl<D: LogDatabase> Core<D> {
             if !is_due && !is_shared {
                 publishing.deferred = deferred;
             }
-            publishing.seen = commit(Entry::new(&mut draft))?.0;
+            let committed = commit(Entry::new(&mut draft));
+            publishing.is_in_doubt = matches!(committed, Err(CommitError::Database(_)));
+            publishing.seen = committed?.0;
             publishing.knows_last = !is_shared;
             if let (Some(trims), Some(removed)) = (&self.trims, removed) {
                 trims.lock().note_removed(&self.limits, &removed);

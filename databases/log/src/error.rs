@@ -56,7 +56,7 @@ pub enum CommitError<E> {
         reason: PublishErrorKind,
     },
     /// A sync has failed, so the commits since the last successful one may or may not survive a restart. Until the
-    /// database is opened again, the log refuses every commit. Its watchers end with `ShutDown`. The call that ran the
+    /// database is opened again, the log refuses every commit. Its watchers end with `Unpublished`. The call that ran the
     /// sync gets the database's error.
     #[error(
         "a sync has failed, and the last commits may be lost: check the disk, and open the database again"

@@ -45,6 +45,8 @@ pub(crate) struct Publishing {
     pub(crate) seen: Last,
     /// Whether the log still ends with `seen`: no other process writes, and the last commit has succeeded.
     pub(crate) knows_last: bool,
+    /// Whether the last commit or a sync has failed, so that the database may have a commit that is not published.
+    pub(crate) is_in_doubt: bool,
     /// The end of the log when it last had records that no successful commit of this process has written. A
     /// state machine may apply the entries up to here again.
     pub(crate) found: Revision,
@@ -76,6 +78,7 @@ impl Publishing {
             is_sparse,
             seen,
             knows_last: false,
+            is_in_doubt: false,
             found: seen.revision,
             deferred: None,
             unsynced,
@@ -102,9 +105,17 @@ impl Publishing {
         self.publisher.is_none()
     }
 
+    /// Ends the engine. The reason is [`EndReason::Unpublished`] if the database may have a commit that watchers lack.
     pub(crate) fn close(&mut self, timeout: Duration) -> Result<(), WaitError> {
-        let publisher = self.publisher.as_mut();
-        publisher.map_or(Ok(()), |publisher| publisher.close(timeout))
+        let Some(publisher) = &mut self.publisher else {
+            return Ok(());
+        };
+        if self.is_in_doubt || self.deferred.is_some() {
+            // The engine notes the revision of a cancelled publish as missing.
+            let next = (publisher.revision() + 1, None::<Change>);
+            drop(publisher.publish_transactions_async([next]));
+        }
+        publisher.close(timeout)
     }
 
     /// Reads the end of the log.

@@ -108,6 +108,7 @@ fn is_final(fail: impl FnOnce(&Probe, &ChangeLog<Probe>)) {
         log.commit_deferred(puts(&log, 1), |_| panic!()).err()
     ));
     wait_until(|| hub.end_reason().is_some());
+    assert_eq!(hub.end_reason(), Some(kvwatch::EndReason::Unpublished));
     log.positions().store("jobs", hub.bookmark()).unwrap();
     drop(log);
     assert_eq!(hub.revision(), 1);

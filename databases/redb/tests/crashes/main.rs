@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
 use std::time::Duration;
 use std::{env, ops::Bound, process, thread};
 
-use kvwatch::{Bookmark, Selector, WatchError, WatchOptions};
+use kvwatch::{Bookmark, EndReason, RecvError, Selector, WatchError, WatchOptions};
 use kvwatch_redb::{CommitError, Options, Retention, WatchedDatabase};
 use parking_lot::Mutex;
 use redb::backends::FileBackend;
@@ -365,6 +365,8 @@ fn full_disk_publishes_nothing() {
     };
     assert!(watcher.try_recv().is_err());
     drop(database);
+    let end = watcher.recv().unwrap_err();
+    assert_eq!(end, RecvError::Closed(EndReason::Unpublished));
 
     // There is room again.
     let disk = disk.after_power_failure(disk.accesses(), &mut fastrand::Rng::new());
