@@ -143,19 +143,22 @@ impl SourceMirror {
         &self.0.0
     }
 
-    /// The current state, or `None` until the first one is read. It also returns the last state of a source that is
-    /// stale, refused or ended, so check the [`status`](Self::status) before you serve it.
+    /// The current state. Returns `None` until the first one is read, and once the source has ended with an error,
+    /// because nothing keeps that state right. It returns the last state of a source that is stale, refused or closed,
+    /// so check the [`status`](Self::status) before you serve it.
     #[must_use]
     pub fn view(&self) -> Option<View> {
-        self.mirror()?.view()
+        match self.source().status() {
+            Status::Ended { error: Some(_) } => None,
+            _ => self.mirror()?.view(),
+        }
     }
 
     /// The status of the mirrored data.
     ///
     /// This is the source's status, with two exceptions. The mirror of a live source is stale while the state is being
     /// read or cannot be read, and while the mirror's own [age](Self::freshness) exceeds `stale_after`. Once the driver
-    /// is dropped, the mirror of a running source is ended without an error, even if the store refuses that source.
-    /// **Stop serving a mirror when you drop its driver**, because its status no longer shows a refusal.
+    /// is dropped, the mirror of a running source is ended without an error, unless the store refuses that source.
     ///
     /// ```
     /// # use kvwatch::mirror::{Snapshot, SnapshotRequest};
@@ -177,6 +180,7 @@ impl SourceMirror {
         match self.shared().source.status() {
             Status::Live if own.is_live() => self.status_by_age(),
             Status::Live => own,
+            refused @ Status::Refused { .. } => refused,
             source if source.is_behind() && !own.is_live() => own,
             source if own.has_ended() && !source.has_ended() => own,
             source => source,

@@ -46,8 +46,7 @@ pub enum Status {
     /// The source has ended for good. If it has an error, do not serve its data.
     #[non_exhaustive]
     Ended {
-        /// The cause, or `None` if the source was closed or dropped while the store did not refuse it. A mirror whose
-        /// driver was dropped can report `None` despite a refusal, so do not serve that mirror.
+        /// The cause, or `None` if the source was closed or dropped while the store did not refuse it.
         error: Option<SourceError>,
     },
 }

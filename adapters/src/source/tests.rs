@@ -80,6 +80,30 @@ fn mirror_keeps_its_state_until_the_restored_one() {
 }
 
 #[test]
+fn mirror_has_no_view_after_an_error() {
+    let (mut sink, _store) = live_sink();
+    let (mirror, driving) = mirror(&sink);
+    eventually(|| mirror.view().is_some());
+    sink.failed("unreachable");
+    assert!(mirror.view().is_some());
+    sink.refused("forbidden");
+    assert!(mirror.view().is_some());
+    sink.end("too large");
+    driving.join().unwrap();
+    assert!(mirror.view().is_none());
+}
+
+#[test]
+fn mirror_without_a_driver_shows_a_refusal() {
+    let (mut sink, _store) = live_sink();
+    let (mirror, driver) = sink.source().mirror(Selector::all()).unwrap();
+    drop(driver);
+    assert_eq!(mirror.status(), Status::Ended { error: None });
+    sink.refused("forbidden");
+    assert_eq!(mirror.status().to_string(), "refused: forbidden");
+}
+
+#[test]
 fn mirror_can_begin_between_two_hubs() {
     let (mut sink, _store) = live_sink();
     sink.apply(Update::Reset).unwrap();

@@ -57,7 +57,7 @@ struct Unreadable {
 }
 
 impl SourceMirror {
-    /// The state now. `None` until etcd was read for the first time.
+    /// The state now. `None` until etcd was read for the first time, and once the source has ended with an error.
     #[must_use]
     pub fn view(&self) -> Option<View> {
         self.mirror().view()
