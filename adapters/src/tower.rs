@@ -52,12 +52,13 @@
 //! | none | the mirror's current state, once it has loaded |
 //! | from this store | a state at the token's revision or a later one |
 //! | from an earlier epoch of its [`Lineage`](crate::Lineage) | a state with the client's writes that have survived |
-//! | from an unknown epoch | a state at the token's revision if the hub reaches it within 2 seconds, and otherwise the current state |
+//! | from an unknown epoch | a state at the token's revision if the hub reaches it within 2 seconds, and otherwise 409 Conflict |
 //! | not a valid token | 400 Bad Request |
 //!
 //! A token from an unknown epoch may come from another server, whose write is about to arrive. It may also predate a
-//! restore, so that its revision never comes. The request therefore waits only 2 seconds, and **the state that it
-//! then gets may lack the client's earlier writes.**
+//! restore, so that its revision never comes. The request therefore waits only 2 seconds. The 409 then tells the client
+//! that the state may lack its earlier writes. That response carries the current token, so the client's next request
+//! succeeds.
 //!
 //! A hub that follows over HTTP cannot check an unknown epoch while it is disconnected from its store, or while a
 //! relay between them is disconnected. The request then waits up to 2 seconds for a reconnect, and otherwise gets 503
@@ -188,29 +189,43 @@ fn token_of(headers: &HeaderMap) -> Result<Option<Bookmark>, BookmarkError> {
     token.parse().map(Some)
 }
 
-/// The revision that a request must wait for. `None` if the hub stays unable to place the token's epoch.
-async fn target_of(hub: &Hub, token: Option<Bookmark>) -> Option<Revision> {
+/// The revision that a request must wait for, or the status that refuses the request.
+async fn target_of(hub: &Hub, token: Option<Bookmark>) -> Result<Revision, StatusCode> {
     let Some(token) = token else {
-        return Some(0);
+        return Ok(0);
     };
     let began = Instant::now();
-    loop {
-        let gives_up = hub.end_reason().is_some() || began.elapsed() >= PATIENCE;
-        match hub.catch_up_target(token) {
+    while hub.end_reason().is_none() {
+        let refusal = match hub.catch_up_target(token) {
             // An unknown epoch may belong to another engine of this store, whose write is about to arrive here. It may
             // also belong to a lost history, whose revision never comes.
             Some(0) if hub.lineage().kept(token.epoch).is_none() => {
-                let reached = hub.revision().min(token.revision);
-                if gives_up || reached == token.revision {
-                    return Some(reached);
+                if hub.revision() >= token.revision {
+                    return Ok(token.revision);
                 }
+                StatusCode::CONFLICT
             }
-            Some(target) => return Some(target),
-            None if gives_up => return None,
-            None => {}
+            Some(target) => return Ok(target),
+            None => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        if began.elapsed() >= PATIENCE {
+            return Err(refusal);
         }
         Delay::new(CHECK).await;
     }
+    Err(StatusCode::SERVICE_UNAVAILABLE)
+}
+
+/// Gives a response the token for `written`, or for a later state that the mirror has shown.
+fn with_token<A, T>(
+    mut response: Response<A>,
+    mirror: &Mirror<T>,
+    written: Bookmark,
+) -> Response<A> {
+    let token = place_known(mirror, written).to_string();
+    let token = HeaderValue::try_from(token).expect("a bookmark is plain text");
+    response.headers_mut().insert(TOKEN, token);
+    response
 }
 
 impl<S, T, B, A> Service<Request<B>> for ReadYourWrites<S, T>
@@ -233,29 +248,30 @@ where
         let clone = self.inner.clone();
         let mut inner = mem::replace(&mut self.inner, clone);
         let mirror = self.mirror.clone();
-        let refuse = |status| {
+        let refusal = |status| {
             let mut response = Response::new(A::default());
             *response.status_mut() = status;
-            Ok(response)
+            response
         };
         Box::pin(async move {
             let Ok(token) = token_of(request.headers()) else {
-                return refuse(StatusCode::BAD_REQUEST);
+                return Ok(refusal(StatusCode::BAD_REQUEST));
             };
             let hub = mirror.hub();
-            let Some(wanted) = target_of(&hub, token).await else {
-                return refuse(StatusCode::SERVICE_UNAVAILABLE);
+            let wanted = match target_of(&hub, token).await {
+                Ok(wanted) => wanted,
+                Err(status @ StatusCode::CONFLICT) => {
+                    return Ok(with_token(refusal(status), &mirror, hub.bookmark()));
+                }
+                Err(status) => return Ok(refusal(status)),
             };
             if mirror.wait_for_async(wanted).await.is_err() || mirror.end_reason().is_some() {
-                return refuse(StatusCode::SERVICE_UNAVAILABLE);
+                return Ok(refusal(StatusCode::SERVICE_UNAVAILABLE));
             }
-            let mut response = inner.call(request).await?;
+            let response = inner.call(request).await?;
             let written = response.extensions().get::<Bookmark>().copied();
             let written = written.unwrap_or_else(|| hub.bookmark());
-            let token = place_known(&mirror, written).to_string();
-            let token = HeaderValue::try_from(token).expect("a bookmark is plain text");
-            response.headers_mut().insert(TOKEN, token);
-            Ok(response)
+            Ok(with_token(response, &mirror, written))
         })
     }
 }

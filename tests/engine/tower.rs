@@ -66,7 +66,12 @@ fn request_waits_for_what_its_client_has_seen() {
 
     // The revision of a lost history never comes, so the wait for it ends.
     let old = block_on(call(Some("1-999"), "write")).unwrap();
-    assert_eq!((*old.body(), &token(&old)[..]), (1, "5-77"));
+    assert_eq!(
+        (old.status(), &token(&old)),
+        (StatusCode::CONFLICT, &written)
+    );
+    let next = block_on(call(Some(&token(&old)), "write")).unwrap();
+    assert_eq!((*next.body(), &token(&next)[..]), (1, "5-77"));
     for wrong in ["", "999", "1-999-1", "\u{fc}"] {
         let refused = call(Some(wrong), "read").now_or_never().unwrap().unwrap();
         assert_eq!(refused.status(), StatusCode::BAD_REQUEST, "{wrong}");
@@ -139,7 +144,9 @@ fn token_covers_a_state_that_the_store_has_not_published_yet() {
 #[test]
 fn token_of_another_engine_waits_for_its_revision() {
     let (_publisher, earlier, _dispatcher) = inline_engine(Builder::new());
-    let builder = Builder::new().continues(earlier.lineage());
+    let builder = Builder::new()
+        .start_revision(0)
+        .continues(earlier.lineage());
     let (mut publisher, hub, _dispatcher) = inline_engine(builder);
     let read = |_: SnapshotRequest| Ok::<_, String>(Snapshot::at(0));
     let (mirror, mut driver) = Mirror::watch(&hub, Selector::all(), read).unwrap();
