@@ -13,6 +13,10 @@ use crate::change::Revision;
 /// of that read. If the lag [`heals`](Self::heals), no read is needed, because the next transaction
 /// makes up for it.
 ///
+/// A first lag for [evicted](LagReason::Removed) events covers only those events. If the watcher falls out of the
+/// history again while its consumer reads the store, the second lag reaches up to the hub's revision at the time of the
+/// first, so that the watcher can catch up. An engine with a [`Replay`](crate::Replay) source extends no lag.
+///
 /// ```
 /// # use kvwatch_core::{Builder, Change, LagReason, RecvError};
 /// let (mut publisher, hub) = Builder::new().history_events(0).queue_capacity(1).spawn()?;

@@ -1,6 +1,6 @@
 //! Checks what a watcher received against what was committed, promise by promise.
 
-use std::fmt;
+use std::{fmt, mem};
 
 use kvwatch::{EndReason, LagReason, Lagged, PrevValue, Revision};
 
@@ -67,6 +67,8 @@ struct Checker<'a> {
     trace: &'a Trace,
     /// The number of lags so far.
     lags: usize,
+    /// Whether one of those lags was for evicted events.
+    was_evicted: bool,
     /// The matching events from the start revision on, in the order of the log.
     expected: Vec<Seen>,
     /// How many of `expected` were received, or are inside a lag.
@@ -163,7 +165,10 @@ impl Checker<'_> {
             let what = format!("a lag from {from} after revision {}", self.last_revision);
             return Err(self.broken(Promise::Ordered, what));
         }
+        // A repeated lag for evicted events may reach into the history. The model checks how far.
+        let is_repeated = reason == LagReason::Removed && mem::replace(&mut self.was_evicted, true);
         if let Some(floor) = self.trace.floors.get(self.lags)
+            && !(is_repeated && from < *floor)
             && let Some(held) = self.held(lagged, *floor)
         {
             let what = format!(
@@ -279,6 +284,7 @@ pub fn check(log: &Log, trace: &Trace, complete: Complete) -> Result<(), Violati
         log,
         trace,
         lags: 0,
+        was_evicted: false,
         expected,
         matched: 0,
         last_revision: 0,

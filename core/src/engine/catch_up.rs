@@ -8,7 +8,7 @@ use crate::change::Revision;
 use crate::engine::Engine;
 use crate::engine::log_reads::step::Answer;
 use crate::engine::log_reads::{LogReader, Task};
-use crate::lagged::Lagged;
+use crate::lagged::{LagReason, Lagged};
 use crate::log::history::blocks::Block;
 use crate::log::history::{STEP_BYTES, Step};
 use crate::log::key_order::SEARCH_COST;
@@ -106,6 +106,8 @@ struct Rare {
     /// The watcher must read the store's log up to this revision, however far dispatching is. Without a history, the
     /// publisher did not send the events that no watcher wanted.
     unsent_up_to: Revision,
+    /// The history's newest revision at the last lag for evicted events, until the watcher has caught up.
+    head_at_lag: Revision,
     /// Held while the watcher reads from the store.
     log_reader: Option<LogReader>,
     /// The last lag that heals.
@@ -151,7 +153,8 @@ impl HistoryCursor {
     fn leave_log(&mut self) {
         if let Some(rare) = &mut self.rare {
             rare.log_reader = None;
-            if rare.healing.is_none() && rare.selections.is_none() && rare.unsent_up_to == 0 {
+            let has_caught_up = rare.unsent_up_to == 0 && rare.head_at_lag == 0;
+            if has_caught_up && rare.healing.is_none() && rare.selections.is_none() {
                 self.rare = None;
             }
         }
@@ -216,6 +219,12 @@ impl HistoryCursor {
             Err(Step::Resync(resync)) => {
                 Covered::new(resync.revision(), Some(resync.unhealed(next)))
             }
+            Err(Step::Lagged(missing))
+                if missing.reason == LagReason::Removed
+                    && !engine.pipeline().config.replay.is_open() =>
+            {
+                self.skip_evicted(engine, missing)
+            }
             Err(Step::Lagged(missing)) => match self.read_log(reading, missing, ready) {
                 Ok(covered) => covered,
                 Err(pending) => return pending,
@@ -236,6 +245,7 @@ impl HistoryCursor {
         if went_live {
             if let Some(rare) = &mut self.rare {
                 rare.unsent_up_to = 0;
+                rare.head_at_lag = 0;
             }
             self.leave_log();
             engine.pipeline().counters.caught_up.add(1);
@@ -256,6 +266,18 @@ impl HistoryCursor {
             }),
             _ => CatchUp::Advanced,
         }
+    }
+
+    /// Reports evicted events as a lag.
+    ///
+    /// After such a lag, the watcher stands at the history's oldest event. Any write evicts that event while the
+    /// consumer reads its store, so the consumer would get another lag after each read. That read has everything up to
+    /// the history's head at the time of the lag, so the next lag reaches that far, and the watcher gains a lead.
+    fn skip_evicted(&mut self, engine: &Engine, mut evicted: Lagged) -> Covered {
+        let rare = self.rare.get_or_insert_default();
+        let head = engine.pipeline().revisions.appended();
+        evicted.last = evicted.last.max(mem::replace(&mut rare.head_at_lag, head));
+        Covered::new(evicted.last, Some(evicted))
     }
 
     /// Reads one step of a live watcher's gap from the store's log.
