@@ -1,6 +1,5 @@
 //! Commits that await, run in order and published by one task.
 
-mod error;
 mod queue;
 mod task;
 
@@ -15,8 +14,9 @@ use std::time::Duration;
 
 use futures_channel::oneshot;
 
-pub use error::CommitError;
-use kvwatch_core::{Change, EndReason, Entries, Hub, PublishErrorKind, Publisher, Revision};
+use kvwatch_core::{
+    Change, CommitError, EndReason, Entries, Hub, PublishErrorKind, Publisher, Revision,
+};
 use queue::{CloseOnDrop, Failure, Job, Queue};
 use task::Task;
 

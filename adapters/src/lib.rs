@@ -151,11 +151,10 @@ pub use {kvwatch_core::*, lock_file::LockFile, log_pause::LogPause, receives::It
 
 /// Errors, lags and the reasons for which a watcher ends. [Handling errors](guide::errors) has the remedies.
 pub mod errors {
-    pub use crate::committer::CommitError;
     pub use kvwatch_core::{
-        BookmarkError, BuildError, CompactError, EndReason, LagReason, Lagged, LineageError,
-        PublishError, PublishErrorKind, RecvError, RecvTimeoutError, ReplayError, ReserveError,
-        TryRecvError, WaitError, WatchError,
+        BookmarkError, BuildError, CommitError, CompactError, EndReason, LagReason, Lagged,
+        LineageError, PublishError, PublishErrorKind, RecvError, RecvTimeoutError, ReplayError,
+        ReserveError, TryRecvError, WaitError, WatchError,
     };
 }
 

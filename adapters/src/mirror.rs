@@ -74,20 +74,16 @@
 //! `publish_transactions(publishing::Entries::new())` once at the start. That call publishes nothing, and makes the
 //! mirror trust that read.
 //!
-//! If the engine assigns the revisions, as with `publish`, the two counters can differ. For example, a commit that
-//! publishes nothing leaves the store at 8 and the hub at 7. Trusting a read at 8 would skip the event that the engine
-//! numbers 8. The mirror therefore takes that read as revision 7, the hub's revision before the read, and applies every
-//! later event. It shows the view only once it has applied the events that were published during the read. This loses
-//! no change, unless the read comes from [a replica that is behind](SnapshotRequest::at_least), but it has two costs:
+//! If the engine assigns the revisions, as with `commit` and `publish`, the store counts differently or not at all, so
+//! the mirror does not judge the number of a read. It takes the read as current, applies the events that were published
+//! during the read, and only then shows the view. This loses no change, unless the read comes from
+//! [a replica](SnapshotReader). One read is special: an empty one at revision 0 is the state before the first publish,
+//! which suits a mirror without a store.
 //!
-//! - A view can be newer than its revision says: the read may contain a commit whose publish is still to come. A state
-//!   watcher then gets that change twice, first in the state and then as an event. A view is also newer than its revision
-//!   if the mirror lags again while it reads.
-//! - If a read contains two commits that are both still unpublished, the first one's events briefly undo the second one's
-//!   changes to the same keys. To avoid that, publish each commit before the next one begins.
-//!
-//! A read with a lower number than the hub's keeps its number, and the mirror may reject it as
-//! [too old](MirrorError::Stale).
+//! A view can then be newer than its revision says, if the mirror lags again while it reads. A store that commits
+//! outside of [`Publisher::commit`](crate::Publisher::commit) has a further limit, because a read may contain a commit
+//! whose publish is still to come. A state watcher then gets that change twice, and earlier events can undo a part of
+//! it until its publish. To avoid that, hold the lock that orders the commits during each read.
 //!
 //! A view is a persistent map: a change copies only the path to its key. Taking a view costs a short
 //! lock and a reference count. Readers and the driver never wait for each other's work.

@@ -265,8 +265,12 @@ impl Builder {
 
     /// Accepts bookmarks from before a restart. Default: none.
     ///
-    /// Pass the stored [`Lineage`], and set [`start_revision`](Self::start_revision). Bookmarks stay
-    /// valid up to that revision, and the engine refuses any that cover lost commits.
+    /// Pass the stored [`Lineage`], and set [`start_revision`](Self::start_revision), even to 0 for a new store.
+    /// Bookmarks stay valid up to that revision, and the engine refuses any that cover lost commits.
+    ///
+    /// The engine's revisions must equal the store's. If the engine assigns them, and a write ends without its publish,
+    /// the engine therefore ends with [`Unpublished`](crate::EndReason::Unpublished). To keep it running, pass the
+    /// store's revisions to [`Publisher::publish_transactions`].
     ///
     /// The store must have all its commits when the engine starts. A Raft node that applies its log again after a
     /// restart does not, because it publishes old revisions a second time. Give such nodes a shared
@@ -286,6 +290,7 @@ impl Builder {
     /// ```
     pub fn continues(mut self, lineage: Lineage) -> Self {
         *self.config.epochs.earlier_mut() = lineage;
+        self.config.has_lineage = true;
         self
     }
 
@@ -310,6 +315,7 @@ impl Builder {
         let config = Config {
             start_revision: 0,
             has_start_revision: false,
+            has_lineage: false,
             epochs: Config::default().epochs,
             keys: self.config.keys.clone(),
             replay: ReplaySource::new(None),
@@ -416,7 +422,8 @@ impl Builder {
     ///
     /// # Errors
     /// [`ZeroCapacity`](BuildError::ZeroCapacity), [`TooLarge`](BuildError::TooLarge),
-    /// [`Revision`](BuildError::Revision) and [`RepeatedEpoch`](BuildError::RepeatedEpoch).
+    /// [`Revision`](BuildError::Revision), [`NoStartRevision`](BuildError::NoStartRevision) and
+    /// [`RepeatedEpoch`](BuildError::RepeatedEpoch).
     pub fn build(mut self) -> Result<(Publisher, Hub, Dispatcher), BuildError> {
         let config = &self.config;
         let capacities = [
@@ -457,6 +464,9 @@ impl Builder {
             return Err(BuildError::Revision {
                 given: config.start_revision,
             });
+        }
+        if config.has_lineage && !config.has_start_revision {
+            return Err(BuildError::NoStartRevision);
         }
         let given = config.epochs.current();
         let earlier = self.config.epochs.earlier_mut();

@@ -40,8 +40,9 @@ pub enum EndReason {
     ///
     /// A publish under the store's own revision was cancelled or failed, or a [`Permit`](crate::Permit) or a
     /// [`Draft`](crate::Draft) was dropped, and then the publisher was shut down or dropped. An engine with a
-    /// [`Replay`](crate::Replay) source also ends this way without a shutdown, if it assigns the revisions and a
-    /// publish is cancelled or follows a dropped permit or draft.
+    /// [`Lineage`](crate::Lineage) or a [`Replay`](crate::Replay) source also ends this way without a shutdown, if it
+    /// assigns the revisions and a commit fails, a publish is cancelled, or a publish follows a dropped permit or
+    /// draft. So does a change log whose sync has failed.
     ///
     /// Everything published was delivered first, and the watcher's bookmark is still before the missing commit. To get
     /// that commit, resume from the bookmark on an engine that replays the store's log, or on another node. Otherwise,

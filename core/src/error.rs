@@ -534,6 +534,9 @@ pub enum BuildError {
         /// The given revision.
         given: Revision,
     },
+    /// The engine [continues](crate::Builder::continues) a lineage, but has no
+    /// [`start_revision`](crate::Builder::start_revision). It would accept old bookmarks that lack the store's commits.
+    NoStartRevision,
     /// The engine's epoch is one of the earlier epochs that it [continues](crate::Builder::continues).
     /// Do not set [`Builder::epoch`](crate::Builder::epoch), so that each start gets a new one.
     RepeatedEpoch {
@@ -561,6 +564,10 @@ impl fmt::Display for BuildError {
                 "start revision {given} leaves none to publish: it must be below \
                  {MAX_REVISION}"
             ),
+            Self::NoStartRevision => f.write_str(
+                "Builder::continues needs Builder::start_revision: pass the revision of the store's \
+                 last commit. A store without revisions cannot continue a lineage",
+            ),
             Self::RepeatedEpoch { given } => write!(
                 f,
                 "epoch {given:#x} is one of the earlier epochs (Builder::continues), and each start \
@@ -583,6 +590,7 @@ impl Error for BuildError {
             Self::ZeroCapacity { .. }
             | Self::TooLarge { .. }
             | Self::Revision { .. }
+            | Self::NoStartRevision
             | Self::RepeatedEpoch { .. }
             | Self::ThreadName { .. } => None,
         }

@@ -226,6 +226,14 @@ impl Hub {
         self.engine.pipeline().config.has_start_revision
     }
 
+    /// Like [`revision`](Self::revision), but counts a running [`Publisher::commit`](crate::Publisher::commit). Unless
+    /// the engine ends first, that revision will be published or reported as lost.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn begun_revision(&self) -> Revision {
+        self.engine.pipeline().revisions.begun()
+    }
+
     /// The keys that can be watched.
     #[doc(hidden)]
     #[must_use]
@@ -324,9 +332,10 @@ impl Hub {
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Lineage};
-    /// let (_publisher, hub) = Builder::new().continues(Lineage::default()).spawn()?;
+    /// let (_publisher, hub) = Builder::new().start_revision(0).continues(Lineage::default()).spawn()?;
     /// let kept = hub.lineage().to_string(); // Synced to disk before the next commit.
-    /// let (_publisher, hub) = Builder::new().continues(kept.parse()?).spawn()?;
+    /// let last = 40; // After a restart, the store has this revision.
+    /// let (_publisher, hub) = Builder::new().start_revision(last).continues(kept.parse()?).spawn()?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     #[must_use]

@@ -101,7 +101,7 @@ pub use hub::{Hub, Waited};
 pub use id::WatcherId;
 pub use lagged::{LagReason, Lagged};
 pub use options::{Filter, Overflow, WatchOptions, Writer};
-pub use publisher::{Draft, Lossy, Permit, Publisher, PublisherBy, ReserveError};
+pub use publisher::{CommitError, Draft, Lossy, Permit, Publisher, PublisherBy, ReserveError};
 pub use reached::Reached;
 pub use replay::{Replay, ReplayRequest, Replayed};
 pub use selector::{Selector, SelectorPart};

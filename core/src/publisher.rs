@@ -2,6 +2,8 @@
 
 // Rustdoc lists the methods in the order of these modules. The blank lines keep rustfmt from sorting them.
 mod publish;
+
+mod commit;
 mod tasks;
 
 mod draft;
@@ -25,6 +27,7 @@ use crate::engine::chunk::Chunk;
 use crate::engine::scheduler::yielding::TimeSlice;
 use crate::engine::sender::Sender;
 pub use by::PublisherBy;
+pub use commit::CommitError;
 pub use draft::Draft;
 pub use lossy::Lossy;
 pub use permit::{Permit, ReserveError};
@@ -37,6 +40,7 @@ pub use permit::{Permit, ReserveError};
 /// | --- | --- | --- |
 /// | one change | [`publish`](Self::publish) | [`publish_async`](Self::publish_async) |
 /// | several changes atomically | [`publish_transaction`](Self::publish_transaction) | [`publish_transaction_async`](Self::publish_transaction_async) |
+/// | a commit that can fail, in a store without revisions | [`commit`](Self::commit) | [`commit`](Self::commit) within `spawn_blocking` |
 /// | transactions that the store numbers itself | [`publish_transactions`](Self::publish_transactions) | [`publish_transactions_async`](Self::publish_transactions_async) |
 /// | any of these from borrowed keys and values | [`draft`](Self::draft) | [`draft`](Self::draft) |
 ///
@@ -62,8 +66,8 @@ pub use permit::{Permit, ReserveError};
 /// dispatching falls behind, the publisher's queue fills up, and the methods above wait for capacity.
 ///
 /// To avoid or limit that wait, call [`try_publish`](Self::try_publish) or [`publish_timeout`](Self::publish_timeout).
-/// For a transaction, call [`try_reserve`](Self::try_reserve) or [`reserve_timeout`](Self::reserve_timeout) first and
-/// publish through the [`Permit`]. The [lossy](Self::publish_lossy) variants drop the changes instead of waiting, and
+/// For a transaction, call [`try_reserve`](Self::try_reserve) or [`reserve_timeout`](Self::reserve_timeout) before the
+/// store commits, and publish through the [`Permit`]. The [lossy](Self::publish_lossy) variants drop the changes instead of waiting, and
 /// report a lag to every watcher.
 ///
 /// **If a publish fails and the engine was to assign its revision, watchers are not told.** Retry it before you publish

@@ -6,7 +6,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use futures::FutureExt;
 use kvwatch::EndReason::{ShutDown, Unpublished};
 use kvwatch::{
-    Builder, Change, Lossy, Publisher, Replay, ReplayError, ReplayRequest, Replayed, Revision,
+    Builder, Change, Lineage, Lossy, Publisher, Replay, ReplayError, ReplayRequest, Replayed,
+    Revision,
 };
 use kvwatch_tests::Received::{End, Event, Lag};
 use kvwatch_tests::{HANG, Received, inline_engine, lost, put, received};
@@ -215,9 +216,31 @@ impl Replay for EmptyLog {
     }
 }
 
+/// A log that has nothing that the history lacks.
+pub(crate) struct CompactedLog;
+
+impl Replay for CompactedLog {
+    fn oldest(&self) -> Revision {
+        1
+    }
+
+    fn read(&self, request: ReplayRequest<'_>) -> Result<Replayed, ReplayError> {
+        let oldest = request.to + 1;
+        Err(ReplayError::Compacted { oldest })
+    }
+}
+
+/// The engines whose revisions must equal their store's.
+pub(crate) fn resumable_builders() -> [Builder; 2] {
+    let with_lineage = Builder::new()
+        .start_revision(0)
+        .continues(Lineage::default());
+    [Builder::new().replay(EmptyLog), with_lineage]
+}
+
 /// A guessed revision would shift every later event against the log, and a resume would skip one.
 #[test]
-fn engine_guesses_no_revision_of_a_log() {
+fn resumable_engine_guesses_no_revision() {
     let publishes: [fn(&mut Publisher); 5] = [
         |publisher| _ = publisher.publish(put("k")).unwrap_err(),
         |publisher| _ = publisher.publish_lossy(put("k")).unwrap_err(),
@@ -225,8 +248,9 @@ fn engine_guesses_no_revision_of_a_log() {
         |publisher| _ = publisher.draft().put("k", "v").publish().unwrap_err(),
         |publisher| drop(publisher.publish_async(put("k"))),
     ];
-    for publish in publishes {
-        let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new().replay(EmptyLog));
+    let with_builders = |publish| resumable_builders().map(|builder| (publish, builder));
+    for (publish, builder) in publishes.into_iter().flat_map(with_builders) {
+        let (mut publisher, hub, _dispatcher) = inline_engine(builder);
         let mut watcher = hub.watch("k").unwrap();
         drop(publisher.reserve().unwrap());
         publisher.lost(0).unwrap();
@@ -248,4 +272,60 @@ fn cancelled_publish_uses_no_revision_of_a_log() {
     publisher.publish(put("k")).unwrap_err();
     publisher.close(HANG).unwrap_err();
     assert_eq!(received(&mut watcher), [End(Unpublished)]);
+}
+
+#[test]
+fn dropped_permit_spares_a_store_with_revisions() {
+    for builder in resumable_builders() {
+        let (mut publisher, hub, _dispatcher) = inline_engine(builder);
+        let mut watcher = hub.watch("k").unwrap();
+        drop(publisher.reserve().unwrap());
+        publish_at(&mut publisher, 1);
+        assert_eq!(received(&mut watcher), [Event(1)]);
+    }
+}
+
+#[test]
+fn lineage_needs_a_start_revision() {
+    let refused = Builder::new().continues(Lineage::default()).build();
+    let message = refused.unwrap_err().to_string();
+    assert!(message.contains("Builder::start_revision"), "{message}");
+}
+
+/// A log that has revision 1, and then a snapshot.
+struct LogBeforeJump;
+
+impl Replay for LogBeforeJump {
+    fn oldest(&self) -> Revision {
+        1
+    }
+
+    fn read(&self, request: ReplayRequest<'_>) -> Result<Replayed, ReplayError> {
+        if request.from > 1 {
+            return CompactedLog.read(request);
+        }
+        let transactions = vec![(1, vec![put("k")])];
+        Ok(Replayed {
+            transactions,
+            upto: 1,
+        })
+    }
+}
+
+/// The jump deletes the key of revision 1. The difference lacks that delete, because it starts from revision 0.
+#[test]
+fn reliable_resync_does_not_heal_a_replayed_doubt() {
+    let doubts: [fn(&mut Publisher); 2] = [
+        |publisher| drop(publisher.reserve().unwrap()),
+        |publisher| drop(publisher.publish_transactions_async([(1, [put("k")])])),
+    ];
+    for doubt in doubts {
+        let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new().replay(LogBeforeJump));
+        let mut watcher = hub.watch("k").unwrap();
+        doubt(&mut publisher);
+        assert_eq!(publisher.resync(9, [put("other")]).unwrap(), 9);
+        assert_eq!(watcher.recv().unwrap().revision(), 1);
+        let lag = kvwatch::RecvError::Lagged(lost(2, 9, false));
+        assert_eq!(watcher.recv(), Err(lag));
+    }
 }

@@ -253,11 +253,7 @@ fn reliable_a_jump_does_not_heal_what_a_cancelled_publish_left_out() {
         let mut watcher = hub.watch(Selector::all()).unwrap();
         drop(publisher.publish_transactions_async([(1, [put("a")])]));
         publisher.resync(revision, [put("b")]).unwrap();
-        assert_eq!(lag(&mut watcher), lost(1, 1, false));
-        if revision > 2 {
-            assert_eq!(lag(&mut watcher), lost(2, revision - 1, true));
-        }
-        assert_eq!(ready_revisions(&mut watcher), [revision]);
+        assert_eq!(lag(&mut watcher), lost(1, revision, false));
     }
 }
 

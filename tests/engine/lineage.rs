@@ -177,7 +177,10 @@ fn unique_node_that_replays_its_log_delivers_nothing_twice() {
 #[test]
 fn refuses_an_epoch_that_was_used_before() {
     let (_publisher, hub, _dispatcher) = inline_engine(Builder::new().epoch(7));
-    let again = Builder::new().epoch(7).continues(hub.lineage());
+    let again = Builder::new()
+        .epoch(7)
+        .start_revision(0)
+        .continues(hub.lineage());
     let refused = again.build().unwrap_err();
     assert!(matches!(refused, BuildError::RepeatedEpoch { given: 7 }));
     assert!(refused.to_string().contains("leave Builder::epoch out"));

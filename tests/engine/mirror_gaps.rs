@@ -74,9 +74,11 @@ fn isolated_poll_reads_one_step_of_what_the_state_has() {
     let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new().queue_capacity(1));
     let read = |_: SnapshotRequest| Ok::<_, String>(Snapshot::at(STEPS));
     let (_mirror, mut driver) = Mirror::watch(&hub, Selector::all(), read).unwrap();
-    for _ in 0..=STEPS {
+    for revision in 1..=STEPS + 1 {
         let changes = (0..256).map(|_| Change::put("k", ""));
-        publisher.publish_transaction(changes).unwrap();
+        publisher
+            .publish_transactions([(revision, changes)])
+            .unwrap();
     }
     assert_eq!(driver.step(), Ok(Step::Loaded { revision: STEPS }));
     let (step, polls) = count_polls(|cx| pin!(driver.step_async()).poll(cx));

@@ -342,6 +342,7 @@ fn reloads_a_read_from_within_a_jump() {
 #[test]
 fn stale_read_loses_nothing() {
     let mut app = Mirrored::new(Builder::new(), 0);
+    app.store().numbers = true;
     app.store().write(&[put("a")]);
     app.store().write(&[put("b")]);
     let hub = app.mirror.hub();
@@ -352,25 +353,10 @@ fn stale_read_loses_nothing() {
     assert_eq!(app.store().reads, 1);
 }
 
-#[test]
-fn refuses_a_stale_read_of_unknown_position() {
-    let mut app = Mirrored::new(Builder::new().queue_capacity(1).history_events(0), 2);
-    app.settle();
-    for key in ["a", "b", "c", "d", "e", "f"] {
-        app.store().write(&[put(key)]);
-    }
-    while !matches!(app.driver.try_step().unwrap(), Step::Lagged(_)) {}
-    app.store().write(&[put("g")]);
-    // Its number is 6, like the last revision of the lag, but it has only four of the writes.
-    app.during_next_read(|store| store.states[4].clone());
-    let error = app.driver.try_step().unwrap_err();
-    assert!(error.to_string().contains("to each publish"), "{error}");
-    app.assert_follows();
-}
-
-/// Returns a mirror whose engine has reported a commit that never happened.
+/// Returns a mirror whose engine has lost a commit that the reader's replica does not have yet.
 fn with_store_behind() -> Mirrored {
     let mut app = Mirrored::new(Builder::new(), 0);
+    app.store().numbers = true;
     app.store().write(&[put("a")]);
     app.settle();
     app.store().publisher.lost(2).unwrap();
@@ -378,8 +364,10 @@ fn with_store_behind() -> Mirrored {
 }
 
 fn assert_names_remedy(message: &str) {
-    assert!(message.contains("`Permit::abort`"), "{message}");
-    assert!(message.contains("do not call `lost`"), "{message}");
+    assert!(
+        message.contains("a replica that has caught up"),
+        "{message}"
+    );
 }
 
 #[test]
@@ -416,9 +404,12 @@ fn pauses_while_the_store_is_behind() {
 #[test]
 fn went_back_names_the_remedy() {
     let mut app = with_store_behind();
-    app.store().write(&[put("b")]);
+    app.store().commit(&[put("b")]);
+    app.store().unpublished = None;
+    app.store().write(&[put("c")]);
     app.settle();
     app.store().publisher.lost(4).unwrap();
+    app.during_next_read(|store| store.states[2].clone());
     let error = app.driver.run().unwrap_err();
     let (revision, applied) = (2, 3);
     assert_eq!(error, MirrorError::WentBack { revision, applied });
@@ -452,10 +443,10 @@ fn write_some(store: &mut Store, rng: &mut Rng, drifts: bool) {
     }
 }
 
-/// Writes before and after the snapshot of a read. If the store counts as the engine does, some reads are stale.
+/// Writes before and after the snapshot of a read. If the store passes its revisions, some reads are stale.
 fn busy_read(store: &mut Store, rng: &mut Rng, counts_ahead: bool) -> Snapshot {
     write_some(store, rng, counts_ahead);
-    let is_stale = !counts_ahead && rng.next_below(3) == 0;
+    let is_stale = store.numbers && rng.next_below(3) == 0;
     let age = if is_stale { rng.next_below(6) } else { 0 };
     let state = store.states[(store.states.len() - 1).saturating_sub(age as usize)].clone();
     write_some(store, rng, counts_ahead);
@@ -483,7 +474,7 @@ fn follow_a_random_store(seed: u64) {
         app.during_next_read(move |store| busy_read(store, &mut during, counts_ahead));
         for _ in 0..rng.next_below(3) {
             if let Err(error) = app.driver.try_step() {
-                assert!(!counts_ahead && error.is_retryable(), "{error}");
+                assert!(numbers && error.is_retryable(), "{error}");
             }
             if let Some(view) = app.mirror.view() {
                 app.store().assert_was(&view);

@@ -107,16 +107,17 @@ impl Gate {
     }
 }
 
-/// A reader of the store. Some reads fail, and some return the snapshot of an earlier read.
+/// A reader of the store. Some reads fail. If the store passes its revisions, some return the snapshot of an earlier read.
 fn unsteady(
     store: Committed,
+    numbers: Numbers,
     seed: u64,
 ) -> impl FnMut(SnapshotRequest) -> Result<Snapshot, String> {
     let mut rng = Rng::new(seed);
     let mut before = store.snapshot();
     move |request| match rng.next_below(8) {
         0 => Err("out of order".to_owned()),
-        1 => Ok(before.clone()),
+        1 if numbers == Numbers::Store => Ok(before.clone()),
         _ => {
             before = store.snapshot();
             assert!(before.revision() >= request.at_least());
@@ -206,7 +207,7 @@ impl Drop for Observers {
 }
 
 /// Who assigns the revisions.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Numbers {
     Store,
     Engine,
@@ -336,13 +337,14 @@ async fn reliable_a_mirror_shows_states_of_the_store_when_it_lags_and_resyncs<Rt
     // No history, a short one, and one that holds all that a stopped driver misses.
     for (history, numbers) in [
         (0, Numbers::Store),
+        (SHORT, Numbers::Store),
         (SHORT, Numbers::Engine),
         (65_536, Numbers::Store),
     ] {
         let (publisher, hub) =
             running::<Rt>(Builder::new().history_events(history).queue_capacity(QUEUE));
         let store = Committed::new(union());
-        let (mirror, driver) = watch(&hub, &store);
+        let (mirror, driver) = watch(&hub, &store, numbers);
         let observers = {
             let store = store.clone();
             Observers::start(&mirror, move |view| numbers.check(&store, view))
@@ -378,7 +380,11 @@ async fn reliable_a_mirror_shows_states_of_the_store_when_it_lags_and_resyncs<Rt
             assert!(lags >= FORCED && resyncs >= FORCED, "{steps:?}");
             // Of the reads so many fail, by their seed.
             let [failed, refused] = [&steps.failed_reads, &steps.refused_reads].map(count);
-            assert!(failed > 10 && refused > 10, "{steps:?}");
+            assert!(failed > 10, "{steps:?}");
+            match numbers {
+                Numbers::Store => assert!(refused > 10, "{steps:?}"),
+                Numbers::Engine => assert_eq!(refused, 0),
+            }
         }
     }
 }
@@ -386,11 +392,12 @@ async fn reliable_a_mirror_shows_states_of_the_store_when_it_lags_and_resyncs<Rt
 fn watch(
     hub: &Hub,
     store: &Committed,
+    numbers: Numbers,
 ) -> (
     Mirror,
     MirrorDriver<impl SnapshotReader<Error = String> + Send + use<>>,
 ) {
-    Mirror::watch(hub, union(), unsteady(store.clone(), 7)).expect("it runs")
+    Mirror::watch(hub, union(), unsteady(store.clone(), numbers, 7)).expect("it runs")
 }
 
 async fn atomic_no_reader_sees_a_mixed_state_when_transactions_are_applied<Rt: MirrorRuntime>() {

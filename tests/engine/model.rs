@@ -83,7 +83,8 @@ fn op() -> impl Strategy<Value = Op> {
         ReceiveMode::Batch,
     ]);
     prop_oneof![
-        6 => changes().prop_map(Op::Publish),
+        4 => changes().prop_map(Op::Publish),
+        2 => changes().prop_map(Op::Commit),
         3 => prop::collection::vec((1..4_u64, changes()), 1..6).prop_map(Op::PublishMany),
         3 => spec().prop_map(Op::Watch),
         8 => (any::<usize>(), 1..6_usize, mode)
@@ -93,7 +94,7 @@ fn op() -> impl Strategy<Value = Op> {
         1 => (0..12_u64).prop_map(Op::Compact),
         1 => (1..5_u64).prop_map(Op::Lost),
         2 => (0..5_u64, changes()).prop_map(|(count, changes)| Op::Resync(count, changes)),
-        2 => prop::sample::select(vec![Op::DropPermit, Op::AbortPermit, Op::CancelPublish]),
+        2 => prop::sample::select(vec![Op::DropPermit, Op::AbortPermit, Op::CancelPublish, Op::FailCommit]),
     ]
 }
 

@@ -190,14 +190,17 @@ impl<Rt: MirrorRuntime> MirrorFixture<Rt> {
         }
     }
 
-    /// Commits and publishes one transaction.
+    /// Commits one transaction, and publishes it under the store's revision.
     ///
     /// # Panics
     /// If the engine and the store disagree about its revision.
     pub async fn write(&mut self, changes: impl IntoIterator<Item = Change>) -> Revision {
         let changes: Vec<Change> = changes.into_iter().collect();
         let revision = self.store.commit(&changes);
-        let published = self.publisher.publish_transaction(changes).await;
+        let published = self
+            .publisher
+            .publish_transactions(vec![(revision, changes)])
+            .await;
         assert_eq!(published, Ok(revision));
         revision
     }

@@ -6,11 +6,12 @@
 mod history;
 
 use std::collections::VecDeque;
+use std::mem;
 use std::task::{Context, Poll, Waker};
 
 use kvwatch::{
-    Builder, Change, Dispatcher, EndReason, Filter, Hub, Lagged, Overflow, Permit, Publisher,
-    Revision, TryRecvError, WatchError, WatchOptions, Watcher,
+    Builder, Change, Dispatcher, EndReason, Filter, Hub, LagReason, Lagged, Overflow, Permit,
+    Publisher, Revision, TryRecvError, WatchError, WatchOptions, Watcher,
 };
 
 use self::history::ModelHistory;
@@ -18,13 +19,17 @@ use crate::HANG;
 use crate::checker::{Complete, check};
 use crate::record::{Item, Log, Trace};
 use crate::selector::{NaiveSelector, passes};
-use crate::{lost, put};
+use crate::{lost, put, removed};
 
 /// One step of a schedule.
 #[derive(Clone, Debug)]
 pub enum Op {
     /// Publish a transaction of these changes at the next revision.
     Publish(Vec<Change>),
+    /// Commit and publish these changes in one call.
+    Commit(Vec<Change>),
+    /// Fail within such a commit.
+    FailCommit,
     /// Publish transactions. The number is the distance to the previous revision.
     PublishMany(Vec<(u64, Vec<Change>)>),
     /// Register a watcher.
@@ -47,6 +52,14 @@ pub enum Op {
     AbortPermit,
     /// Cancel a publish that the engine would number.
     CancelPublish,
+}
+
+/// The publisher's method for a transaction.
+#[derive(Clone, Copy)]
+enum Call {
+    Publish,
+    Commit,
+    WithRevisions,
 }
 
 /// A publish that is cancelled right before the shutdown.
@@ -95,6 +108,8 @@ struct ModelWatcher {
     queued: VecDeque<usize>,
     /// Whether the watcher started in the past and may not have caught up yet.
     catching_up: bool,
+    /// The last revision at the watcher's last lag for evicted events.
+    head_at_lag: Revision,
     ended: Option<EndReason>,
 }
 
@@ -146,7 +161,20 @@ impl Model {
     /// The difference.
     pub fn step(&mut self, op: Op) -> Result<(), String> {
         match op {
-            Op::Publish(changes) => self.publish(vec![(self.next_assigned(), changes)], true),
+            Op::Publish(changes) => {
+                self.publish(vec![(self.next_assigned(), changes)], Call::Publish)
+            }
+            Op::Commit(changes) => {
+                self.publish(vec![(self.next_assigned(), changes)], Call::Commit)
+            }
+            Op::FailCommit => {
+                drop(
+                    self.publisher
+                        .commit([put("a")], || Err::<(), _>("on purpose")),
+                );
+                self.expect_loss(self.next_assigned());
+                self.compare()
+            }
             Op::PublishMany(entries) => {
                 let mut revision = self.last;
                 let numbered = entries.into_iter().map(|(gap, changes)| {
@@ -154,7 +182,7 @@ impl Model {
                     (revision, changes)
                 });
                 let numbered = numbered.collect();
-                self.publish(numbered, false)
+                self.publish(numbered, Call::WithRevisions)
             }
             Op::Watch(spec) => self.watch(spec),
             Op::Receive(which, times, mode) => {
@@ -224,7 +252,7 @@ impl Model {
         drop(self.publisher.publish_transactions_async(entries.clone()));
         entries.truncate(cancelled.retried as usize);
         if !entries.is_empty() {
-            self.publish(entries, false)?;
+            self.publish(entries, Call::WithRevisions)?;
         }
         self.publisher.close(HANG).map_err(|e| e.to_string())?;
         let reason = if self.last < committed {
@@ -275,11 +303,7 @@ impl Model {
         Ok(())
     }
 
-    fn publish(
-        &mut self,
-        entries: Vec<(Revision, Vec<Change>)>,
-        single: bool,
-    ) -> Result<(), String> {
+    fn publish(&mut self, entries: Vec<(Revision, Vec<Change>)>, call: Call) -> Result<(), String> {
         let first = entries[0].0;
         if first > self.last + 1 && (self.is_in_doubt || !self.is_sparse) {
             self.expect_loss(first - 1);
@@ -294,17 +318,14 @@ impl Model {
         }
         let counts = entries.iter().map(|entry| (entry.0, entry.1.len()));
         self.history.publish(&counts.collect::<Vec<_>>());
-        let published = if single {
-            let (_, changes) = entries.into_iter().next().expect("one entry");
-            self.publisher
-                .publish_transaction(changes)
-                .map_err(|e| e.to_string())
-        } else {
-            self.publisher
-                .publish_transactions(entries)
-                .map_err(|e| e.to_string())
+        let first = entries[0].1.clone();
+        let publisher = &mut self.publisher;
+        let published = match call {
+            Call::Publish => publisher.publish_transaction(first).ok(),
+            Call::Commit => publisher.commit(first, || Ok::<_, String>(())).ok(),
+            Call::WithRevisions => publisher.publish_transactions(entries).ok(),
         };
-        if published != Ok(self.last) {
+        if published != Some(self.last) {
             return Err(format!("published {published:?}"));
         }
         self.compare()
@@ -330,13 +351,17 @@ impl Model {
     }
 
     fn resync(&mut self, count: u64, changes: Vec<Change>) -> Result<(), String> {
-        if self.is_in_doubt {
-            // Whether the two lags merge depends on when the first is dispatched. `doubt.rs` tests both in one call.
-            self.lose(1)?;
+        if self.is_in_doubt && count > 0 {
+            // The difference may lack the write in doubt, so it is lost too.
+            self.expect_loss(self.last + count + 1);
+            self.publisher
+                .resync(self.last, changes)
+                .map_err(|e| e.to_string())?;
+            return self.compare();
         }
         let (first, revision) = (self.last + 1, self.last + count + 1);
         if count == 0 {
-            return self.publish(vec![(revision, changes)], false);
+            return self.publish(vec![(revision, changes)], Call::WithRevisions);
         }
         self.last = revision;
         self.log.transactions.push((revision, changes.clone()));
@@ -413,6 +438,7 @@ impl Model {
             spec,
             queued: VecDeque::new(),
             catching_up: due <= last,
+            head_at_lag: 0,
             ended: None,
         };
         watching.compare()?;
@@ -460,8 +486,16 @@ impl Model {
             Err(TryRecvError::Lagged(lagged)) => {
                 let start = watching.trace.start;
                 let can_heal = watching.spec.filter == Filter::All;
+                let mut reaches = 0;
+                if lagged.reason == LagReason::Removed {
+                    reaches = mem::replace(&mut watching.head_at_lag, self.last);
+                }
                 let is_queued = self.is_exact(lagged, before, can_heal);
-                let is_due = self.history.is_due(lagged, before, can_heal);
+                let is_due = if reaches >= self.history.floor {
+                    lagged == removed(lagged.first, reaches) && lagged.first < self.history.floor
+                } else {
+                    self.history.is_due(lagged, before, can_heal)
+                };
                 if !(is_queued || is_due) || lagged.first < start {
                     return Err(format!(
                         "{lagged:?} with {} the oldest, at {before}",

@@ -12,8 +12,7 @@ use futures_channel::oneshot;
 use futures_core::future::BoxFuture;
 use parking_lot::Mutex;
 
-use super::error::CommitError;
-use kvwatch_core::{Entries, Revision};
+use kvwatch_core::{CommitError, Entries, Revision};
 
 pub(super) type Commit<E> = BoxFuture<'static, Result<Entries, Failure<E>>>;
 

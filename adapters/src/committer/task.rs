@@ -5,9 +5,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 
-use super::error::CommitError;
 use super::queue::{ClearOnDrop, Commit, Failure, Job, Queue};
-use kvwatch_core::{EndReason, PublishErrorKind, Publisher, Revision};
+use kvwatch_core::{CommitError, EndReason, PublishErrorKind, Publisher, Revision};
 
 /// The store has lost commits that the engine has published.
 const ROLLED_BACK: PublishErrorKind = PublishErrorKind::Closed(EndReason::SourceReset);

@@ -1,15 +1,16 @@
 //! A read of the store whose place among the engine's revisions is unknown.
 //!
-//! While the engine assigns the revisions, the store may count ahead of it: after a restart without
-//! `start_revision`, or after a commit that published nothing. The number of a read then says little. Let `before`
-//! and `after` be the hub's revisions around the read. A store commits before it publishes, and publishes before it
-//! commits again. The read therefore has every commit up to `before`, and none beyond `after + 1`.
+//! While the engine assigns the revisions, the store counts differently, or not at all. The number of a read then says
+//! little. Let `before` and `after` be the hub's revisions around the read. A store commits before it publishes, and
+//! publishes before it commits again. The read therefore has every commit up to `before`, and none beyond `after + 1`.
 //!
-//! The mirror applies every event above `before` to the read. An event that the read already has may undo a later
+//! The mirror applies every event that the read may lack. An event that the read already has may undo a later
 //! change, so the result stays hidden until it has passed the last commit that the read can have.
 //!
-//! Revision `after + 1` may never come, so the mirror does not wait for it. If that commit was only waiting for its
-//! publish, the earlier events may have undone a part of it. A second read then settles the matter.
+//! `after` counts a running `Publisher::commit`, so no read goes beyond it in a store that calls that method. In any
+//! other store, revision `after + 1` may never come, so the mirror does not wait for it. If that commit was only
+//! waiting for its publish, the earlier events may have undone a part of it. If the read's number shows that
+//! possibility, a second read settles the matter.
 
 use kvwatch_core::Numbering;
 
@@ -18,18 +19,23 @@ use super::view::View;
 use crate::{Batch, Revision};
 
 pub(super) struct CatchUp<T> {
-    /// The state as it was read, at revision `before`.
+    /// The state as it was read, at revision `before` or a lower one.
     read: View<T>,
     /// That state with the events applied so far.
     view: View<T>,
-    /// The hub's revision after the read.
+    before: Revision,
     after: Revision,
 }
 
 impl<T> CatchUp<T> {
-    pub(super) fn new(read: View<T>, after: Revision) -> Self {
+    pub(super) fn new(read: View<T>, before: Revision, after: Revision) -> Self {
         let view = read.clone();
-        Self { read, view, after }
+        Self {
+            read,
+            view,
+            before,
+            after,
+        }
     }
 
     /// The revision up to which the events are applied.
@@ -44,7 +50,7 @@ impl<T> CatchUp<T> {
 
     /// The revision that the view must reach, while the hub is at `published`.
     pub(super) fn target(&self, published: Revision) -> Revision {
-        self.newest_in_read().min(published)
+        self.newest_in_read().min(published.max(self.after))
     }
 
     pub(super) fn apply(&mut self, batch: &Batch<'_>, decode: &mut dyn Decode<T>) {
@@ -55,6 +61,16 @@ impl<T> CatchUp<T> {
             }
         }
         self.advance(batch.last_revision());
+    }
+
+    /// Continues after a lag that ends at `last`. Returns `false` if the read may lack the missed events.
+    pub(super) fn skip_lag(&mut self, last: Revision) -> bool {
+        if self.view.revision < last && last <= self.before {
+            // The applied events may have undone the missed ones, so start over.
+            self.view = self.read.clone();
+            self.advance(last);
+        }
+        last <= self.view.revision
     }
 
     /// Moves the view to a revision, up to which it has all events.
@@ -76,7 +92,8 @@ impl<T> CatchUp<T> {
     }
 
     /// Gives up. The read itself is a state that the store had, although it may be newer than its revision says.
-    pub(super) fn into_read(self) -> View<T> {
+    pub(super) fn into_read(mut self) -> View<T> {
+        self.read.awaits_reload = true;
         self.read
     }
 }

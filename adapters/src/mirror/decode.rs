@@ -74,6 +74,7 @@ where
             epoch: read.epoch,
             missing: read.missing,
             claimed: read.claimed,
+            awaits_reload: read.awaits_reload,
             last_complete: read.last_complete,
         }
     }

@@ -156,8 +156,8 @@ impl<T> Mirror<T> {
     /// use std::num::ParseIntError;
     ///
     /// let (_publisher, hub) = Builder::new().spawn()?;
-    /// let read = |_: SnapshotRequest| {
-    ///     let mut snapshot = Snapshot::at(0);
+    /// let read = |request: SnapshotRequest| {
+    ///     let mut snapshot = Snapshot::at(request.at_least());
     ///     snapshot.extend([("port/http", "80"), ("port/ssh", "twenty-two"), ("port/old", "")]);
     ///     Ok::<_, std::io::Error>(snapshot)
     /// };

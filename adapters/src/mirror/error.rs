@@ -41,10 +41,6 @@ pub enum MirrorError<E> {
         /// The lowest revision at which a read always succeeds.
         at_least: Revision,
         /// The oldest revision from which events are available. `None` if the engine has stopped.
-        ///
-        /// It is also `None` if the engine assigns the revisions, an earlier read had a higher number than the hub, and
-        /// this read has a lower one, as from a replica that has fallen behind. The two counters differ, so the mirror
-        /// cannot tell which events the read lacks. Retry once the replica has caught up.
         oldest: Option<Revision>,
     },
     /// The read is older than the state that readers see.
@@ -73,10 +69,14 @@ impl<E> MirrorError<E> {
     }
 }
 
-/// A store that seems to be behind is either a slow replica, or has other revisions than its engine.
-const COUNT_ALIKE: &str = "If the store counts differently from the engine, start the engine at the \
-    store's revision and pass the store's revision to each publish. Call `Permit::abort` for a write \
-    that committed nothing, and do not call `lost` for a commit that never happened";
+/// The likely cause of a read at this revision that is too old, and its remedy.
+fn remedy(revision: Revision) -> &'static str {
+    if revision == 0 {
+        "If the store has no revisions, return `Snapshot::at(request.at_least())`"
+    } else {
+        "Read a replica that has caught up, and pass the store's own revision to each publish"
+    }
+}
 
 impl<E: fmt::Display> fmt::Display for MirrorError<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -98,12 +98,13 @@ impl<E: fmt::Display> fmt::Display for MirrorError<E> {
                     }
                     None => f.write_str("; no older events are available")?,
                 }
-                write!(f, ". {COUNT_ALIKE}")
+                write!(f, ". {}", remedy(*revision))
             }
             Self::WentBack { revision, applied } => write!(
                 f,
                 "the store was read at revision {revision}, but the mirror already shows revision \
-                 {applied} and must not go back. {COUNT_ALIKE}"
+                 {applied} and must not go back. {}",
+                remedy(*revision)
             ),
             Self::Revision { revision } => write!(
                 f,

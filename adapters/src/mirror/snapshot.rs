@@ -15,6 +15,10 @@ use crate::{Change, Revision, Selector};
 /// Every `FnMut(SnapshotRequest) -> Result<Snapshot, E>` is a reader. [`read_async`] turns a
 /// closure that returns a future into one.
 ///
+/// If your store has no revisions, return its current rows in `Snapshot::at(request.at_least())`. **Do not read a
+/// replica then.** The mirror takes every such read as current, so it would miss the changes that the replica lacks. A
+/// store with replicas must pass its own revisions to each publish, and to each snapshot.
+///
 /// A read must be consistent: it must contain every commit up to its revision and no later one. A store
 /// that is read in pages must read all pages at the same version, or in one transaction:
 ///
@@ -190,8 +194,7 @@ impl SnapshotRequest {
     /// revision. A replica may have to wait for it. An older read succeeds only if the history or the
     /// [`Replay`](crate::Replay) source still holds the events after it.
     ///
-    /// A store that is read through a replica must publish under its own revisions. Otherwise its revisions may be
-    /// higher than the engine's. An old read then looks like a current one, and the mirror misses the changes that it lacks.
+    /// A store without revisions gives this number to its snapshot: see [`SnapshotReader`].
     #[must_use]
     pub fn at_least(&self) -> Revision {
         self.at_least

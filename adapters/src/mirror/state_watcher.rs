@@ -155,6 +155,10 @@ impl StateWatcher {
                 self.loading = None;
                 self.changes.delivered(view.revision());
                 self.changes.claimed = view.claimed;
+                if view.awaits_reload {
+                    // The next events could take values back, so the next state replaces them.
+                    self.changes.needs_state(view.revision, view.revision + 1);
+                }
                 Ok(if *self.selector() == self.mirror.shared.selector {
                     view
                 } else {

@@ -74,8 +74,6 @@ pub(super) struct Updater<R, T> {
 /// What earlier reads have shown about the store's revisions.
 #[derive(Default)]
 struct Reads {
-    /// The number of the last read was too high for any commit that the engine can know.
-    counts_ahead: bool,
     /// The number of the last read, if it was trusted although the hub had not reached it.
     trusted_ahead: Option<Revision>,
     /// The highest `at_least` for which an older read has replaced the watcher.

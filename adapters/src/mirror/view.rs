@@ -39,8 +39,11 @@ pub struct View<T = Raw> {
     /// The engine's, once a mirror shows the view.
     pub(super) epoch: u64,
     pub(super) missing: Option<Arc<Selector>>,
-    /// The revision that the last read of the store claimed, if the mirror could not trust it. Otherwise 0.
+    /// The highest revision that the last read of the store may contain, if the mirror could not trust it. Otherwise 0.
     pub(super) claimed: Revision,
+    /// Whether this is a read that could not catch up. It may be newer than the events after its revision, so another
+    /// read follows it.
+    pub(super) awaits_reload: bool,
     /// After [`apply`](View::apply), the revision before the transaction that may still be incomplete.
     pub(super) last_complete: Option<Revision>,
 }
@@ -64,6 +67,7 @@ impl<T> View<T> {
             epoch: 0,
             missing: None,
             claimed: 0,
+            awaits_reload: false,
             last_complete: None,
         }
     }

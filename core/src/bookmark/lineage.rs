@@ -36,7 +36,7 @@ const MAX_EPOCHS: usize = 1_000;
 /// # use kvwatch_core as kvwatch;
 /// use kvwatch::{Builder, Change, Lineage, WatchError, WatchOptions};
 ///
-/// let (mut publisher, hub) = Builder::new().continues(Lineage::default()).spawn()?;
+/// let (mut publisher, hub) = Builder::new().start_revision(0).continues(Lineage::default()).spawn()?;
 /// let kept = hub.lineage().to_string();
 /// let mut watcher = hub.watch("a")?;
 /// for value in ["1", "2", "3"] {

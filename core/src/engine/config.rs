@@ -24,6 +24,8 @@ pub(crate) struct Config {
     /// Whether the builder got a start revision, even 0. Otherwise the revisions start over at each restart.
     pub(crate) has_start_revision: bool,
     pub(crate) sparse_revisions: bool,
+    /// Whether the builder got a lineage, even an empty one. Bookmarks then outlive the engine.
+    pub(crate) has_lineage: bool,
     pub(crate) epochs: Epochs,
     /// The keys that the publisher knows about.
     pub(crate) keys: Selector,
@@ -50,6 +52,7 @@ impl Default for Config {
             start_revision: 0,
             has_start_revision: false,
             sparse_revisions: false,
+            has_lineage: false,
             epochs: Epochs::new(random_epoch()),
             keys: Selector::all(),
             inline_dispatch: true,

@@ -25,6 +25,8 @@ pub(crate) struct Revisions {
     dispatched: AtomicU64,
     /// Up to here a watcher may want an event that had no interest when it was published.
     unfiltered_up_to: AtomicU64,
+    /// The revision of the last commit that `Publisher::commit` has begun.
+    committing: AtomicU64,
     pub(crate) numbering: SharedNumbering,
 }
 
@@ -46,6 +48,7 @@ impl Revisions {
             appended: AtomicU64::new(start),
             dispatched: AtomicU64::new(start),
             unfiltered_up_to: AtomicU64::new(0),
+            committing: AtomicU64::new(0),
             numbering: SharedNumbering::new(),
         }
     }
@@ -74,6 +77,16 @@ impl Revisions {
     pub(crate) fn mark_published(&self, revision: Revision) {
         debug_assert!(self.published() < revision && revision <= self.claimed());
         self.publisher.published.store(revision, Release);
+    }
+
+    /// The publisher calls it before the store commits, so whoever has read that commit also sees its revision.
+    pub(crate) fn mark_committing(&self, revision: Revision) {
+        self.committing.store(revision, SeqCst);
+    }
+
+    /// The last revision that is published, or whose commit is running.
+    pub(crate) fn begun(&self) -> Revision {
+        self.published().max(self.committing.load(SeqCst))
     }
 
     pub(crate) fn appended(&self) -> Revision {

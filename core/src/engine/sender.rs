@@ -109,16 +109,28 @@ impl Sender {
     }
 
     /// Call it before the engine uses up a revision for a write that may not have one in the store. With a replay source
-    /// it ends the engine instead: after a wrong guess, a resume from the log would skip or repeat an event.
+    /// or a lineage it ends the engine instead: after a wrong guess, a resume would skip or repeat an event.
     #[cold]
-    fn close_if_replaying(&mut self) {
-        if self.engine.pipeline().config.replay.is_open() {
+    fn close_if_resumable(&mut self) {
+        let config = &self.engine.pipeline().config;
+        if config.replay.is_open() || config.has_lineage {
             emit!(
                 error,
-                "a write has ended without a publish, so the next revision of the replay source is unknown, and the engine ends. Pass the store's revisions to `publish_transactions`. Or wait with `reserve_async`, and call `Permit::abort` if a write commits nothing"
+                "a write has ended without a publish, so the store's next revision is unknown, and the engine ends. To keep it running, pass the store's revisions to `publish_transactions`"
             );
             self.close(EndReason::Unpublished);
         }
+    }
+
+    /// Ensures that only the end of the engine can refuse this chunk, and announces its commit to mirrors.
+    pub(crate) fn begin_commit(&mut self, chunk: &Chunk) -> Result<(), PublishErrorKind> {
+        if self.skips.is_in_doubt {
+            self.close_if_resumable();
+        }
+        let revision = self.reserve_for(chunk, WaitPolicy::Block)?;
+        self.note_numbering(Numbering::EngineForChanges);
+        self.engine.pipeline().revisions.mark_committing(revision);
+        Ok(())
     }
 
     /// Publishes one change.
@@ -130,7 +142,7 @@ impl Sender {
         wait: WaitPolicy,
     ) -> Result<Revision, PublishError<Change>> {
         if self.skips.is_in_doubt {
-            self.close_if_replaying();
+            self.close_if_resumable();
         }
         let reserved = self
             .next()
@@ -208,7 +220,7 @@ impl Sender {
     ) -> Result<Revision, PublishErrorKind> {
         if chunk.len() > 0 {
             if self.skips.is_in_doubt {
-                self.close_if_replaying();
+                self.close_if_resumable();
             }
             self.note_numbering(Numbering::EngineForChanges);
         }

@@ -95,6 +95,8 @@ impl Publisher {
     ///
     /// - The watcher has a [`Filter`](crate::Filter). A key that was deleted and put again is only a put in the
     ///   difference, so a watcher of deletes would never learn of the delete.
+    /// - A write is [in doubt](super::Permit#a-dropped-permit), or the publish of a skipped revision failed or was
+    ///   cancelled. The difference may lack that write.
     /// - The watcher starts at 3 to 32, and has registered before the resync was dispatched.
     /// - The engine keeps no history, or the watcher is so far behind that the history no longer has the resync.
     /// - The revisions right before the resync were [lost](Self::lost), or dropped by a lossy publish, and that gap was
@@ -102,12 +104,6 @@ impl Publisher {
     ///   the difference.
     ///
     /// If `revision` is the next revision, there is no gap, and the difference is an ordinary transaction.
-    ///
-    /// If the publish of a skipped revision failed or was cancelled, or a write is
-    /// [in doubt](super::Permit#a-dropped-permit), **first call [`lost`](Self::lost) with the store's last revision
-    /// before the jump. Then pass the difference from the state at that revision**, because a consumer may reach that
-    /// state by a read or a replay. If you do not have that state, call `lost(32)` instead of `resync`. Without a call of
-    /// `lost`, `resync` itself reports such a write as lost, but may have to guess its revision.
     ///
     /// Watchers do not ask the [`Replay`](crate::Replay) source for the skipped revisions while the history has the
     /// resync, but they do afterwards. The source's [`oldest`](crate::Replay::oldest) must then be above `revision`,

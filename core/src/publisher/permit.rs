@@ -15,7 +15,8 @@ use crate::error::{Entries, PublishError};
 ///
 /// Each publishing method of the permit returns without waiting, and consumes the permit.
 ///
-/// Reserve, commit, and then publish through the permit. If you commit nothing, call [`abort`](Self::abort).
+/// A store that passes its own revisions reserves, commits, and then publishes through the permit. If it commits
+/// nothing, it calls [`abort`](Self::abort). A store without revisions calls [`Publisher::commit`] instead.
 ///
 /// ```
 /// # use kvwatch_core as kvwatch;
@@ -24,8 +25,8 @@ use crate::error::{Entries, PublishError};
 ///
 /// let (mut publisher, _hub) = Builder::new().spawn()?;
 /// let permit = publisher.reserve_timeout(Duration::from_secs(5))?;
-/// let revision = permit.publish_transaction([Change::put("a", "1"), Change::put("b", "2")])?;
-/// assert_eq!(revision, 1);
+/// let revision = 1; // The store commits here, and returns its revision.
+/// permit.publish_transactions([(revision, [Change::put("a", "1"), Change::put("b", "2")])])?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
@@ -40,16 +41,10 @@ use crate::error::{Entries, PublishError};
 /// | next comes | watchers get |
 /// | --- | --- |
 /// | a publish that the engine numbers | a lag, which takes a revision of its own |
-/// | the same, with a [`Replay`](crate::Replay) source | the end [`EndReason::Unpublished`], because the engine cannot know the log's next revision |
+/// | the same, with a [`Lineage`](crate::Lineage) or a [`Replay`](crate::Replay) source | the end [`EndReason::Unpublished`], because the engine cannot know the store's next revision |
 /// | a publish of the store's own revision | a lag if it skips a number, even with sparse revisions |
 /// | [`Publisher::lost`] with the store's last revision | a lag if that revision is unpublished |
 /// | a shutdown | the end [`EndReason::Unpublished`] |
-///
-/// In the first case, after revision 1, the lag is 2 and the publish gets 3. If the write in doubt has not committed,
-/// the store calls that publish 2. The engine then counts ahead of the store. A current read of the store has a lower
-/// number than the hub, so a mirror may reject it as too old until the store has committed more. The offset stays
-/// until you build a new engine at the store's last revision, with a new epoch and no lineage. To avoid the offset,
-/// call `lost` before the next publish.
 // It has no `Drop`, which would extend its borrow: a store could then not call `lost` after a failed commit.
 #[derive(Debug)]
 #[must_use = "a dropped permit can cause a lag: publish through it, or call `abort`"]

@@ -15,8 +15,8 @@ use crate::sync::unwind::catch_panic;
 ///
 /// These methods suspend the task instead of blocking the thread. They need no runtime.
 ///
-/// A store should [reserve](Self::reserve_async), commit, and then publish through the [`Permit`]. If the commit
-/// awaits, use a [`Committer`](https://docs.rs/kvwatch/latest/kvwatch/struct.Committer.html).
+/// If your store's commit blocks, call [`commit`](Self::commit) within `spawn_blocking`. If it awaits, use a
+/// [`Committer`](https://docs.rs/kvwatch/latest/kvwatch/struct.Committer.html).
 ///
 /// ## Yielding
 ///
@@ -45,8 +45,8 @@ use crate::sync::unwind::catch_panic;
 /// nothing and drops the changes. The store has already committed them, so watchers must learn of the gap:
 ///
 /// - With `publish_async` and `publish_transaction_async`, the engine assigns the revision, and watchers get a lag at
-///   once. An engine with a [`Replay`](crate::Replay) source ends with [`EndReason::Unpublished`] instead, because it
-///   no longer knows the next revision of the store's log.
+///   once. An engine with a [`Lineage`](crate::Lineage) or a [`Replay`](crate::Replay) source ends with
+///   [`EndReason::Unpublished`] instead, because it no longer knows the store's next revision.
 /// - With `publish_transactions_async` and `resync_async`, the store assigns the revisions, so you can publish them
 ///   again. If a later publish skips them, it reports them as [lost](Self::lost). If the publisher shuts down first,
 ///   watchers end with [`EndReason::Unpublished`].
@@ -247,16 +247,16 @@ impl Publisher {
     }
 }
 
-/// A commit that waits for capacity, and has no revision yet. Dropping it before the publish reports it as lost.
+/// A commit that is running or waits for capacity, and has no revision yet. Dropping it before the publish reports it as lost.
 ///
 /// It is created before the future, because `select!` may drop a future before its first poll.
-struct Unnumbered<'a> {
+pub(super) struct Unnumbered<'a> {
     publisher: &'a mut Publisher,
     is_taken: bool,
 }
 
 impl<'a> Unnumbered<'a> {
-    fn new(publisher: &'a mut Publisher) -> Self {
+    pub(super) fn new(publisher: &'a mut Publisher) -> Self {
         Self {
             publisher,
             is_taken: false,
@@ -265,7 +265,7 @@ impl<'a> Unnumbered<'a> {
 
     /// Takes the publisher. The caller must publish at once, because the drop no longer reports a loss.
     #[inline]
-    fn take(&mut self) -> &mut Publisher {
+    pub(super) fn take(&mut self) -> &mut Publisher {
         self.is_taken = true;
         self.publisher
     }

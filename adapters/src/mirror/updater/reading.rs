@@ -57,36 +57,37 @@ impl<R: SnapshotReader, T> Updater<R, T> {
     /// Accepts a snapshot, if it is not older than the view and connects to a watcher. `before` is the hub's revision
     /// before the read.
     fn install(&mut self, snapshot: Snapshot, at_least: Revision, before: Revision) -> Outcome<R> {
-        let after = self.shared.hub.revision();
+        let after = self.shared.hub.begun_revision();
         if (self.catch_up.as_ref()).is_some_and(|first| first.revision() < after) {
             // The publish that the first read needed has come. This read could need yet another one.
             self.phase = Phase::Following;
             return Ok(None);
         }
-        let claimed = snapshot.revision();
-        if claimed > MAX_REVISION {
-            return Err(MirrorError::Revision { revision: claimed });
+        let number = snapshot.revision();
+        if number > MAX_REVISION {
+            return Err(MirrorError::Revision { revision: number });
         }
-        let is_trusted = self.shared.hub.numbering() == Numbering::Store;
-        if !is_trusted && self.reads.counts_ahead && claimed < before {
-            // The read is stale, and its number does not say which events it lacks.
-            return Err(self.behind(claimed, before, None));
-        }
-        let revision = if is_trusted {
-            claimed
-        } else {
-            claimed.min(before)
+        let read = snapshot.into_view();
+        // The read has every commit up to `revision`, and may have those up to `claimed`.
+        let (revision, claimed) = match self.shared.hub.numbering() {
+            Numbering::Store => (number, number),
+            // The first publish will show whether the number is right: see `check_numbering`.
+            Numbering::Unknown => (number.min(before), number),
+            // A mirror without a store starts from the state before the first publish.
+            _ if number == 0 && read.is_empty() => (0, 0),
+            // The store counts differently, or not at all. The read is current, and may have every commit that has
+            // begun. Applying the events from a lower number on does no harm.
+            _ => (number.min(before).max(at_least), number.max(after)),
         };
         self.connect(revision, at_least)?;
-        self.reads.counts_ahead = claimed > after + 1;
         self.reads.trusted_ahead = (revision > before).then_some(revision);
         self.catch_up = None;
 
-        let mut read = snapshot.into_view().into_matching(&self.shared.selector);
+        let mut read = read.into_matching(&self.shared.selector);
         if self.has_state {
             read = self.view.keep_missing(read);
         }
-        if revision < claimed {
+        if (revision, claimed) != (number, number) {
             read.revision = revision;
             read.changed = revision;
             read.claimed = claimed;
@@ -95,7 +96,7 @@ impl<R: SnapshotReader, T> Updater<R, T> {
         let read = self.decode.read(read);
         self.phase = Phase::Following;
         if revision < claimed.min(after) {
-            self.catch_up = Some(CatchUp::new(read, after));
+            self.catch_up = Some(CatchUp::new(read, before, after));
             return Ok(None);
         }
         Ok(Some(self.show_read(read)))
@@ -117,25 +118,16 @@ impl<R: SnapshotReader, T> Updater<R, T> {
         }
         if at_least <= self.reads.rewound_for {
             // The last new watcher has run into this lag, and so would the next one.
-            return Err(self.behind(revision, at_least, Some(at_least + 1)));
+            self.reads.is_behind = true;
+            return Err(MirrorError::Stale {
+                revision,
+                at_least,
+                oldest: Some(at_least + 1),
+            });
         }
         self.watcher = self.watch_after(revision, at_least)?;
         self.reads.rewound_for = at_least;
         Ok(())
-    }
-
-    fn behind(
-        &mut self,
-        revision: Revision,
-        at_least: Revision,
-        oldest: Option<Revision>,
-    ) -> MirrorError<R::Error> {
-        self.reads.is_behind = true;
-        MirrorError::Stale {
-            revision,
-            at_least,
-            oldest,
-        }
     }
 
     /// Registers a watcher that starts right after a read that is older than the current watcher.
@@ -193,7 +185,7 @@ impl<R: SnapshotReader, T> Updater<R, T> {
             }
             Poll::Ready(Err(RecvError::Lagged(lagged))) => {
                 let at_least = lagged.last + u64::from(lagged.heals);
-                if at_least > catch_up.revision() {
+                if !catch_up.skip_lag(at_least) {
                     // A store that outruns every read must still give readers a newer state each time.
                     self.phase = Phase::Reading { at_least };
                     return Poll::Ready(Ok(Some(self.show_read(catch_up.into_read()))));

@@ -60,7 +60,7 @@ impl Sender {
     /// Reports a commit that the engine has not numbered yet as lost.
     #[cold]
     pub(crate) fn lose_unnumbered(&mut self) {
-        self.close_if_replaying();
+        self.close_if_resumable();
         self.note_numbering(Numbering::EngineForChanges);
         // A stopped engine has nobody to tell.
         let _ = self.lose(self.next_assigned());
@@ -88,12 +88,12 @@ impl Sender {
             }
         };
         let skipped = self.last + 1..revision;
-        let in_doubt = self.skips.is_in_doubt.then_some(skipped.start);
-        let unpublished = self.skips.unpublished_in(skipped).next_back();
-        if let Some(lost) = unpublished.or(in_doubt) {
-            // The store may have applied the unpublished changes before the jump, so the difference may lack them.
-            self.pass_over(self.gap_up_to(lost, false), true);
-            return self.resync(chunk, wait);
+        if self.skips.is_in_doubt || self.skips.unpublished_in(skipped).next().is_some() {
+            // The difference may lack the unpublished changes, and a watcher may get those from the store's log. No
+            // state is known to which the difference applies, so the lag covers it too.
+            self.note_numbering(Numbering::Store);
+            self.pass_over(self.gap_up_to(revision, false), true);
+            return Ok(revision);
         }
         Ok(self.send_resync(self.gap_up_to(revision - 1, true), None, chunk))
     }

@@ -1,0 +1,105 @@
+//! A store's commit and its publish in one call.
+
+use std::error::Error;
+use std::fmt;
+
+use super::Publisher;
+use super::tasks::Unnumbered;
+use crate::change::{Change, Revision};
+use crate::engine::sender::WaitPolicy;
+use crate::error::PublishErrorKind;
+
+/// # Committing and publishing
+impl Publisher {
+    /// Runs your store's `commit`, and publishes `changes` as one transaction. The engine assigns the revision.
+    /// Waits for capacity before the commit.
+    ///
+    /// If `commit` fails or panics, the store may have committed anyway, so watchers get a lag at once. Run the steps
+    /// that can refuse a write, such as its SQL statements, before this call. Their errors then cause no lag.
+    ///
+    /// An engine with a [`Lineage`](crate::Lineage) or a [`Replay`](crate::Replay) source ends with
+    /// [`EndReason::Unpublished`](crate::EndReason::Unpublished) in place of that lag, because its revisions must
+    /// equal the store's, and it no longer knows the store's next revision.
+    ///
+    /// ```
+    /// # use kvwatch_core::{Builder, Change, RecvError};
+    /// # let (mut publisher, hub) = Builder::new().spawn()?;
+    /// let mut watcher = hub.watch("a")?;
+    /// publisher.commit([Change::put("a", "1")], || Ok::<_, &str>(()))?;
+    /// assert_eq!(watcher.recv()?.value().unwrap(), "1");
+    ///
+    /// let failed = publisher.commit([Change::put("a", "2")], || Err::<(), _>("the disk is full"));
+    /// assert!(failed.is_err());
+    /// assert!(matches!(watcher.recv(), Err(RecvError::Lagged(_))));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// The commit must block, so that no cancellation can come between it and the publish. In a task, call this
+    /// method within `spawn_blocking`. For a commit that awaits, use a
+    /// [`Committer`](https://docs.rs/kvwatch/latest/kvwatch/struct.Committer.html):
+    ///
+    /// ```compile_fail,E0728
+    /// # use kvwatch_core::{Change, Publisher};
+    /// async fn write(publisher: &mut Publisher) {
+    ///     let commit = async { Ok::<_, &str>(()) };
+    ///     publisher.commit([Change::put("a", "1")], || commit.await).unwrap();
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    /// [`Store`](CommitError::Store) with the error of `commit`, or [`Publish`](CommitError::Publish) with those of
+    /// [`publish_transaction`](Self::publish_transaction). If the engine has ended or refuses the changes, `commit`
+    /// does not run.
+    pub fn commit<T, E>(
+        &mut self,
+        changes: impl IntoIterator<Item = Change>,
+        commit: impl FnOnce() -> Result<T, E>,
+    ) -> Result<Revision, CommitError<E>> {
+        let next = self.sender.next_assigned();
+        let chunk = self.sender.empty_chunk().collect([(next, changes)]);
+        self.sender.begin_commit(&chunk)?;
+        let mut unnumbered = Unnumbered::new(self);
+        commit().map_err(CommitError::Store)?;
+        let sender = &mut unnumbered.take().sender;
+        let published = sender.publish_chunk(chunk, WaitPolicy::Try);
+        published.map_err(|refused| refused.kind().into())
+    }
+}
+
+/// The error returned by [`Publisher::commit`] and by
+/// [`Committer::commit`](https://docs.rs/kvwatch/latest/kvwatch/struct.Committer.html#method.commit).
+///
+/// The store may have committed despite the error, so check before you retry. If it has committed, watchers get a lag
+/// in place of the changes, or end with an error.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum CommitError<E> {
+    /// The commit has failed, or a committer's `read_revision` has failed before the commit.
+    Store(E),
+    /// A committer's commit, or its call of `read_revision` before the commit, has not finished in time.
+    Timeout,
+    /// The engine has refused the transactions, or has ended. If it has ended with
+    /// [`SourceReset`](crate::EndReason::SourceReset), the store has lost commits: build a new engine and a new committer.
+    Publish(PublishErrorKind),
+}
+
+impl<E> From<PublishErrorKind> for CommitError<E> {
+    fn from(kind: PublishErrorKind) -> Self {
+        Self::Publish(kind)
+    }
+}
+
+impl<E: fmt::Display> fmt::Display for CommitError<E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Store(error) => error.fmt(f),
+            Self::Timeout => f.write_str(
+                "the store has not answered within the committer's timeout, and may still commit: check before you retry",
+            ),
+            Self::Publish(kind) => kind.fmt(f),
+        }
+    }
+}
+
+// Not `E: Error`, which `Box<dyn Error>` does not implement.
+impl<E: fmt::Debug + fmt::Display> Error for CommitError<E> {}

@@ -1,0 +1,106 @@
+//! `Publisher::commit`: a store's commit and its publish in one call.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use kvwatch::EndReason::{ShutDown, Unpublished};
+use kvwatch::errors::CommitError;
+use kvwatch::mirror::{Snapshot, SnapshotRequest, Step};
+use kvwatch::{Builder, Change, Mirror, PublishErrorKind, Publisher, Selector};
+use kvwatch_tests::Received::{End, Event, Lag};
+use kvwatch_tests::{HANG, inline_engine, put, received};
+
+use crate::doubt::resumable_builders;
+
+fn succeed() -> Result<(), &'static str> {
+    Ok(())
+}
+
+fn never_runs() -> Result<(), &'static str> {
+    panic!("the commit runs")
+}
+
+/// Each way in which a commit can end in doubt.
+const FAILURES: [fn(&mut Publisher); 2] = [
+    |publisher| {
+        let failed = publisher.commit([put("k")], || Err::<(), _>("the disk is full"));
+        assert!(matches!(
+            failed,
+            Err(CommitError::Store("the disk is full"))
+        ));
+    },
+    |publisher| {
+        _ = catch_unwind(AssertUnwindSafe(|| {
+            publisher.commit([put("k")], never_runs)
+        }))
+        .unwrap_err()
+    },
+];
+
+#[test]
+fn publishes_after_the_commit() {
+    let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new());
+    let mut watcher = hub.watch(Selector::all()).unwrap();
+    let commit = || {
+        assert_eq!(received(&mut watcher), []);
+        succeed()
+    };
+    assert_eq!(publisher.commit([put("a"), put("b")], commit).unwrap(), 1);
+    assert_eq!(received(&mut watcher), [Event(1), Event(1)]);
+}
+
+#[test]
+fn reliable_failed_commit_is_a_lag_at_once() {
+    for fail in FAILURES {
+        let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new());
+        let mut watcher = hub.watch("k").unwrap();
+        fail(&mut publisher);
+        assert_eq!(received(&mut watcher), [Lag(1, 1)]);
+        publisher.commit([put("k")], succeed).unwrap();
+        publisher.close(HANG).unwrap();
+        assert_eq!(received(&mut watcher), [Event(2), End(ShutDown)]);
+    }
+}
+
+#[test]
+fn failed_commit_ends_a_resumable_engine() {
+    let drop_permit: fn(&mut Publisher) = |publisher| drop(publisher.reserve().unwrap());
+    for fail in FAILURES.into_iter().chain([drop_permit]) {
+        for builder in resumable_builders() {
+            let (mut publisher, hub, _dispatcher) = inline_engine(builder);
+            let mut watcher = hub.watch("k").unwrap();
+            fail(&mut publisher);
+            let refused = publisher.commit([put("k")], never_runs).unwrap_err();
+            let closed = PublishErrorKind::Closed(Unpublished);
+            assert!(matches!(refused, CommitError::Publish(kind) if kind == closed));
+            assert_eq!(received(&mut watcher), [End(Unpublished)]);
+        }
+    }
+}
+
+#[test]
+fn ended_engine_runs_no_commit() {
+    let (mut publisher, _hub, _dispatcher) = inline_engine(Builder::new());
+    publisher.close(HANG).unwrap();
+    publisher.commit([put("k")], never_runs).unwrap_err();
+}
+
+/// The read has both transactions, and the first one's event undoes half of the second.
+#[test]
+fn mirror_waits_for_a_running_commit() {
+    let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new());
+    let read = |request: SnapshotRequest| {
+        let mut snapshot = Snapshot::at(request.at_least());
+        snapshot.extend([("a", "2"), ("b", "2")]);
+        Ok::<_, String>(snapshot)
+    };
+    let (mirror, mut driver) = Mirror::watch(&hub, Selector::all(), read).unwrap();
+    publisher.commit([Change::put("a", "1")], succeed).unwrap();
+    let commit = || {
+        assert_eq!(driver.try_step(), Ok(Step::Idle));
+        succeed()
+    };
+    let both = [Change::put("a", "2"), Change::put("b", "2")];
+    publisher.commit(both, commit).unwrap();
+    assert_eq!(driver.try_step(), Ok(Step::Loaded { revision: 2 }));
+    assert_eq!(mirror.view().unwrap().get("a").unwrap(), "2");
+}
