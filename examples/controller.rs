@@ -14,6 +14,7 @@ use kvwatch::{Backoff, Builder, Change, EndReason, Mirror, RecvTimeoutError, Sel
 
 fn main() -> Result<(), Box<dyn Error>> {
     let (mut publisher, hub) = Builder::new().spawn()?;
+    // This mirror has no store. An empty snapshot at 0 is the state before the first publish.
     let read = |_: SnapshotRequest| Ok::<_, String>(Snapshot::at(0));
     let (mirror, mut driver) = Mirror::watch(&hub, Selector::prefix("deploy/"), read)?;
     thread::spawn(move || driver.run_retrying(Backoff::default()));

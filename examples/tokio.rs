@@ -1,4 +1,4 @@
-//! A store and a stream of its events, in tokio tasks: `cargo run --example tokio --features tokio`.
+//! A publisher and a stream of its events, in tokio tasks: `cargo run --example tokio --features tokio`.
 
 use std::error::Error;
 
@@ -25,9 +25,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     for port in 80..85 {
         // If the dispatcher falls behind, this waits without blocking the thread.
-        let permit = publisher.reserve_async().await?;
-        // A store commits here. No await follows, so a cancelled task loses no event.
-        permit.publish(Change::put("app/port", port.to_string()))?;
+        let change = Change::put("app/port", port.to_string());
+        publisher.publish_async(change).await?;
     }
     publisher.close_async().await?;
     watching.await??;

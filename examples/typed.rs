@@ -17,6 +17,7 @@ struct Server {
 
 fn main() -> Result<(), Box<dyn Error>> {
     let (mut publisher, hub) = Builder::new().spawn()?;
+    // This mirror has no store. An empty snapshot at 0 is the state before the first publish.
     let read = |_: SnapshotRequest| Ok::<_, Infallible>(Snapshot::at(0));
     // If a value fails to decode, readers see the raw value and the error.
     let decode = |_: &[u8], value: &[u8]| Some(serde_json::from_slice::<Server>(value));

@@ -8,7 +8,7 @@
 //! [choosing]: crate::guide::choosing
 //! [databases]: https://github.com/kvwatch/kvwatch/blob/main/docs/library/databases.md
 //! [grpc-example]: https://github.com/kvwatch/kvwatch/blob/main/examples/grpc.rs
-//! [http]: https://github.com/kvwatch/kvwatch/blob/main/docs/browser/reference/http.md
+//! [http]: https://github.com/kvwatch/kvwatch/blob/main/docs/browser/reference/http.md#serve-a-hub
 //! [in-async-code]: crate::guide::writers#in-async-code
 //! [in-memory]: https://github.com/kvwatch/kvwatch/blob/main/docs/library/raft.md#in-memory
 //! [install]: https://github.com/kvwatch/kvwatch/blob/main/README.md#install
@@ -18,5 +18,6 @@
 //! [replay-the-stores-own-log]: https://github.com/kvwatch/kvwatch/blob/main/docs/library/replay.md#replay-the-stores-own-log
 //! [serve-any-hub]: https://github.com/kvwatch/kvwatch/blob/main/docs/etcd/grpc.md#serve-any-hub
 //! [shutdown]: crate::guide::shutdown
+//! [sqlite]: https://github.com/kvwatch/kvwatch/blob/main/docs/command/sqlite.md
 // `kvwatch-tests` runs the programs, which need other crates.
 #![cfg_attr(not(doctest), doc = include_str!("library.md"))]
