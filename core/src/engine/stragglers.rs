@@ -15,12 +15,15 @@ use crate::sync::RwLock;
 /// Moving one part out of the index and back costs about as much as this many visits.
 const VISITS_PER_PART: usize = 16;
 
+/// One step parks watchers until it has moved this many parts. Other steps and registrations wait meanwhile.
+const PARTS_PER_STEP: usize = 4096;
+
 /// The two write locks count like this many parts.
 const LOCK_PARTS: usize = 4;
 
 #[derive(Debug, Default)]
 pub(crate) struct Stragglers {
-    /// The watchers that the last match found behind.
+    /// The first of the watchers that the last match found behind.
     slots: Vec<Slot>,
     /// The number of parts in their selectors.
     parts: usize,
@@ -30,8 +33,10 @@ pub(crate) struct Stragglers {
 
 impl Stragglers {
     pub(crate) fn add(&mut self, registry: &Registry, watcher: Slot) {
-        self.slots.push(watcher);
-        self.parts += registry.parts_of(watcher);
+        if self.parts < PARTS_PER_STEP {
+            self.slots.push(watcher);
+            self.parts += registry.parts_of(watcher);
+        }
         self.visits += 1;
     }
 

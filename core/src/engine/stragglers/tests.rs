@@ -126,3 +126,19 @@ fn reliable_stalled_watchers_stay_wanted_without_history() {
     drop(crowd);
     assert!(!is_wanted(&hub));
 }
+
+#[test]
+fn isolated_one_step_parks_few_keys() {
+    const KEYS: usize = 100;
+    let (mut publisher, hub, _dispatcher) = Builder::new().queue_capacity(1).build().unwrap();
+    let keys = (1..KEYS).map(|nth| nth.to_string()).chain(["k".into()]);
+    let keys = Selector::any(keys.map(Selector::exact));
+    let _crowd = Vec::from_iter((0..200).map(|_| hub.watch(&keys).unwrap()));
+    for _ in 0..5_000 {
+        let before = visits(&hub);
+        publish(&mut publisher, &hub, 1);
+        let parked_keys = (before - visits(&hub)) * KEYS;
+        assert!(parked_keys < 5_000, "{parked_keys}");
+    }
+    assert_eq!(visits(&hub), 0);
+}
