@@ -75,6 +75,59 @@ fn bounded_resumed_watchers_share_one_copy() {
     assert_shared(true);
 }
 
+/// The bytes that are allocated while 300 watchers each hold `shared` rows of one commit, and one row of their own.
+fn held_by_different_watchers(shared: usize, start: Start) -> usize {
+    const WATCHERS: usize = 300;
+    let before = HEAP.allocated();
+    let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
+    let watch = |nth: usize| {
+        let keys = Selector::any([
+            Selector::prefix("shared/"),
+            Selector::exact(format!("own/{nth}")),
+        ]);
+        hub.watch_with(keys, WatchOptions::new().start_revision(1))
+            .unwrap()
+    };
+    let crowd = || Vec::from_iter((0..WATCHERS).map(watch));
+    let live = (start != Start::Resumed).then(crowd);
+    if start == Start::WithQueuedEvent {
+        publisher.publish(Change::delete("shared/first")).unwrap();
+    }
+    let shared_keys = (0..shared).map(|nth| format!("shared/{nth}"));
+    let keys = shared_keys.chain((0..CHANGES / 3).map(|nth| format!("own/{nth}")));
+    let changes = keys.map(|key| Change::put(key, vec![0; 400]));
+    publisher.publish_transaction(changes).unwrap();
+    publisher.flush(HANG).unwrap();
+    let mut crowd: Vec<Watcher> = live.unwrap_or_else(crowd);
+    for watcher in &mut crowd {
+        watcher.try_recv().unwrap();
+        watcher.try_recv().unwrap();
+    }
+    HEAP.allocated().saturating_sub(before)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Start {
+    Live,
+    WithQueuedEvent,
+    Resumed,
+}
+
+#[test]
+fn bounded_different_watchers_do_not_multiply_a_commit() {
+    let _alone = ALONE.lock();
+    for start in [Start::Live, Start::WithQueuedEvent, Start::Resumed] {
+        let commit = held_by_different_watchers(1, start);
+        for shared in [30, 200, 1_000] {
+            let held = held_by_different_watchers(shared, start);
+            assert!(
+                held < 3 * commit,
+                "{start:?}, {shared}: {held} and {commit} bytes"
+            );
+        }
+    }
+}
+
 #[test]
 fn bounded_matching_allocates_no_list_per_watcher() {
     let _alone = ALONE.lock();
