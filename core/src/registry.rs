@@ -17,6 +17,7 @@
 //! | a part stores its hash | hashing for the index and again for the interest | registration hashes once | w7 |
 //! | a segment finds its spans of equal keys once | matching each event for each watcher | many watchers of one key catch up over the same segment | w2 |
 
+pub(crate) mod crowds;
 mod fragile;
 mod index;
 pub(crate) mod interest;
@@ -36,6 +37,7 @@ use crate::end::EndReason;
 use crate::error::WatchError;
 use crate::id::WatcherId;
 use crate::options::Filter;
+use crate::registry::crowds::Crowds;
 use crate::registry::fragile::Fragile;
 use crate::registry::index::parts::Parts;
 use crate::registry::index::{Hit, Index, Probe};
@@ -105,6 +107,8 @@ pub(crate) struct Registry {
     /// The draining watchers, each with the last revision that it must still get. `counts` excludes them.
     draining: BTreeMap<Slot, Revision>,
     fragile: Fragile,
+    /// Shared with the publisher, which reads it without the lock.
+    pub(crate) crowds: Arc<Crowds>,
     limit: usize,
     closed: Option<EndReason>,
     /// By ticket, the tasks that wait until no watcher is left.
@@ -123,6 +127,7 @@ impl Registry {
             counts: WatcherCounts::default(),
             draining: BTreeMap::new(),
             fragile: Fragile::new(can_catch_up),
+            crowds: Arc::default(),
             limit,
             closed: None,
             waiters: Vec::new(),
@@ -292,6 +297,9 @@ impl Registry {
         let added = index.add(slot, &self.registrations);
         let registration = &mut self.registrations[slot];
         registration.position = added.position;
+        if !is_parked && let Some(crowds) = self.crowds.starting_at(added.position as usize + 1) {
+            crowds.add(hasher, &registration.part, registration.hash);
+        }
         if added.is_first {
             if !(is_parked && self.keeps_history) {
                 interest.raise(hasher, &registration.part, registration.hash);
@@ -319,8 +327,11 @@ impl Registry {
         if let Some(moved) = removed.moved {
             self.registrations[moved].position = position;
         }
-        if removed.was_last {
-            let registration = &self.registrations[slot];
+        let registration = &self.registrations[slot];
+        if !is_parked && let Some(crowds) = self.crowds.starting_at(removed.left + 1) {
+            crowds.remove(hasher, &registration.part, registration.hash);
+        }
+        if removed.left == 0 {
             if !(is_parked && self.keeps_history) {
                 interest.lower(hasher, &registration.part, registration.hash);
             }

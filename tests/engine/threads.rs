@@ -18,6 +18,7 @@ fn crowd(seed: u64, history: usize) -> Round {
         inline: seed % 2 == 1,
         lossy: false,
         jumps: false,
+        has_crowd: false,
     }
 }
 
@@ -72,4 +73,18 @@ fn every_promise_holds_in_rounds_of_every_kind() {
         assert!(seed < last || Instant::now() < deadline, "never: {all:?}");
     }
     println!("{all:?}");
+}
+
+#[test]
+fn every_promise_holds_while_crowds_come_and_go() {
+    for seed in 0..4 {
+        let round = Round {
+            history: 1_000_000,
+            inline: true,
+            has_crowd: true,
+            ..Round::random(seed, 8, 1_000)
+        };
+        let figures = round.run_until(|now| now.stats.queued_events > 20_000);
+        figures.unwrap_or_else(|broken| panic!("{broken}"));
+    }
 }

@@ -43,6 +43,8 @@ pub struct Round {
     pub lossy: bool,
     /// Whether revisions are lost, and the store's state jumps.
     pub jumps: bool,
+    /// Whether a crowd of one key comes and goes. No watcher cancels then, so the publisher leaves it to the dispatcher.
+    pub has_crowd: bool,
 }
 
 impl Round {
@@ -63,6 +65,7 @@ impl Round {
             inline: rng.next_below(2) == 0,
             lossy: rng.next_below(4) == 0,
             jumps: rng.next_below(2) == 0,
+            has_crowd: rng.next_below(2) == 0,
         }
     }
 }
@@ -197,10 +200,16 @@ type Life = (Trace, Option<Watcher>);
 
 /// The life of one watcher. The generator determines how it receives, how slow it is, and when and
 /// how it ends. Returns nothing if the watch is refused.
-fn live(hub: &Hub, name: String, rng: &mut Rng, registered: &AtomicU64) -> Option<Life> {
+fn live(
+    hub: &Hub,
+    name: String,
+    rng: &mut Rng,
+    registered: &AtomicU64,
+    may_cancel: bool,
+) -> Option<Life> {
     let selector = random_selector(rng);
     let mut options = WatchOptions::new().capacity(1 + rng.next_below(64) as usize);
-    if rng.next_below(8) == 0 {
+    if rng.next_below(8) == 0 && may_cancel {
         options = options.overflow(Overflow::Cancel);
     }
     let mut requested_start = None;
@@ -267,6 +276,33 @@ fn live(hub: &Hub, name: String, rng: &mut Rng, registered: &AtomicU64) -> Optio
     Some((trace, left))
 }
 
+/// Lets crowds of one key come and go until the engine ends. Each watcher receives twice.
+fn crowd_thread(hub: &Hub, traces: &Arc<Mutex<Vec<Life>>>) -> thread::JoinHandle<()> {
+    let (hub, traces) = (hub.clone(), Arc::clone(traces));
+    let selector = NaiveSelector::Exact(b"k0/0".to_vec());
+    thread::spawn(move || {
+        while hub.end_reason().is_none() {
+            let crowd = (0..300).map_while(|_| hub.watch(selector.to_selector()).ok());
+            for (nth, mut watcher) in Vec::from_iter(crowd).into_iter().enumerate() {
+                let mut trace = Trace::new("in a crowd", selector.clone(), &watcher);
+                for _ in 0..2 {
+                    let received = watcher.recv();
+                    if !trace.received(&received, &watcher) {
+                        break;
+                    }
+                }
+                // Checking a trace takes a pass over the log.
+                if nth % 100 == 0 {
+                    traces
+                        .lock()
+                        .expect("no panic while it is locked")
+                        .push((trace, None));
+                }
+            }
+        }
+    })
+}
+
 /// Receives from a watcher that is closed, or will be soon.
 fn receive_to_the_end(watcher: &mut Watcher, trace: &mut Trace, hub: &Hub) {
     let mut is_open = trace.end().is_none();
@@ -321,9 +357,10 @@ impl Round {
         let traces = Arc::new(Mutex::new(Vec::new()));
         let registered = Arc::new(AtomicU64::new(0));
         let done = Arc::new(AtomicBool::new(false));
-        let watchers: Vec<_> = (0..self.watchers)
+        let mut watchers: Vec<_> = (0..self.watchers)
             .map(|number| self.watch_thread(number, &hub, &traces, &registered, &done))
             .collect();
+        watchers.extend(self.has_crowd.then(|| crowd_thread(&hub, &traces)));
         eventually("every thread has a watcher", || {
             registered.load(Ordering::SeqCst) >= self.watchers
         });
@@ -393,11 +430,12 @@ impl Round {
         let (hub, traces, done) = (hub.clone(), Arc::clone(traces), Arc::clone(done));
         let registered = Arc::clone(registered);
         let (seed, lives) = (self.seed, self.lives);
+        let may_cancel = !self.has_crowd;
         thread::spawn(move || {
             let mut rng = Rng::new(seed * 1000 + number);
             for life in 0..lives {
                 let name = format!("{number}, life {life}");
-                let life = live(&hub, name, &mut rng, &registered);
+                let life = live(&hub, name, &mut rng, &registered, may_cancel);
                 traces
                     .lock()
                     .expect("no panic while it is locked")

@@ -17,6 +17,7 @@ use crate::id::WatcherId;
 use crate::log::history::History;
 use crate::log::segment::SharedRuns;
 use crate::registry::Registry;
+use crate::registry::crowds::Crowds;
 use crate::registry::interest::Interest;
 use crate::registry::key_hash::KeyHasher;
 use crate::registry::queue::Queue;
@@ -37,6 +38,7 @@ pub(crate) struct Pipeline {
     pub(crate) shared_runs: SharedRuns,
     pub(crate) registry: RwLock<Registry>,
     pub(crate) interest: Interest,
+    pub(crate) crowds: Arc<Crowds>,
     pub(crate) hasher: KeyHasher,
     pub(crate) waiters: RevisionWaiters,
     pub(crate) counters: CachePadded<Counters>,
@@ -57,6 +59,11 @@ impl Pipeline {
         let start = config.start_revision;
         let segment_events = config.segment_events();
         let history = History::new(config.history_events, config.history_bytes, start);
+        let registry = Registry::new(
+            config.max_watchers,
+            config.keeps_history(),
+            config.history_absorbs_bursts(),
+        );
         Self {
             ingress: Ingress::new(
                 config.ingress_capacity,
@@ -66,11 +73,8 @@ impl Pipeline {
             dispatch: Mutex::new(DispatchState::new(segment_events)),
             history: RwLock::new(history),
             shared_runs: SharedRuns::default(),
-            registry: RwLock::new(Registry::new(
-                config.max_watchers,
-                config.keeps_history(),
-                config.history_absorbs_bursts(),
-            )),
+            crowds: Arc::clone(&registry.crowds),
+            registry: RwLock::new(registry),
             interest: Interest::new(),
             hasher: KeyHasher::default(),
             waiters: RevisionWaiters::new(),

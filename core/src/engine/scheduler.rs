@@ -57,6 +57,8 @@
 //! The table omits these cases:
 //!
 //! - An event that no watcher wants stays in the ingress until it is awaited, or its batch or the ingress is full.
+//! - With a dispatcher's thread, the publisher wakes it for a [crowd](crate::registry::crowds), and for every later event
+//!   until the crowd's event is dispatched.
 //! - If a watcher cannot catch up after an overflow, as with `Overflow::Cancel`, the publisher leaves only so many events.
 //! - With inline dispatch, a `try_` receive dispatches up to the last published revision, and the publisher dispatches a
 //!   full ingress. Without it, waiting for capacity on the dispatcher's own thread is an error.
@@ -385,5 +387,8 @@ impl Drop for FailOnPanic<'_> {
     }
 }
 
+#[cfg(not(any(kvwatch_loom, kvwatch_shuttle)))]
+#[cfg(test)]
+mod crowd_tests;
 #[cfg(test)]
 mod tests;

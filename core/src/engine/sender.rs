@@ -20,6 +20,8 @@ use crate::engine::scheduler::publishing::{Published, PublisherState};
 use crate::error::{PublishError, PublishErrorKind};
 use crate::lagged::{LagReason, Lagged};
 use crate::options::Writer;
+use crate::registry::crowds::CrowdFilter;
+use crate::registry::key_hash::KeyHasher;
 use crate::replay::Replay;
 use crate::sync::trace::emit;
 use crate::sync::wait::Waiter;
@@ -170,6 +172,9 @@ impl Sender {
             self.take_room(closed);
         }
         self.submitted(revision, 1, 1);
+        if wanted {
+            self.note_crowd(revision, |crowds, hasher| crowds.wants(hasher, &change.key));
+        }
         self.schedule(wanted, 1, closed > 0, wait);
         // The change is dropped last, because its bytes may run user code that panics. It is dropped
         // in place: `drop(change)` would move it first, and wait for the move.
@@ -249,6 +254,11 @@ impl Sender {
         }
         let (events, transactions) = (chunk.records.len(), chunk.len());
         let wanted = self.claim(last) || chunk.keys().any(|key| self.is_wanted(key));
+        if wanted {
+            self.note_crowd(last, |crowds, hasher| {
+                chunk.keys().any(|key| crowds.wants(hasher, key))
+            });
+        }
         let mut closed = 0;
         if self.is_sent(wanted) {
             let records = &mut chunk.records;
@@ -287,6 +297,16 @@ impl Sender {
             .pipeline()
             .interest
             .wants(&self.engine.pipeline().hasher, key)
+    }
+
+    /// Tells the scheduler whether a crowd may want the message with this revision.
+    #[inline(always)]
+    fn note_crowd(&mut self, revision: Revision, wants: impl Fn(&CrowdFilter, &KeyHasher) -> bool) {
+        let hasher = &self.engine.pipeline().hasher;
+        let scheduler = &self.engine.scheduler;
+        scheduler.note_crowd(&mut self.scheduling, revision, |crowds| {
+            wants(crowds, hasher)
+        });
     }
 
     /// Without a history, an event that no watcher wants is not sent.
@@ -525,6 +545,7 @@ impl Sender {
         self.engine.pipeline().revisions.claim(last);
         if had_events || skips_commit {
             self.engine.pipeline().ingress.record_gap(revisions);
+            self.note_crowd(last, |crowds, _| !crowds.is_empty());
         }
         self.last = last;
         self.skips.is_in_doubt = false;

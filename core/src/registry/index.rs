@@ -92,7 +92,7 @@ impl Index {
             Part::All => {
                 let list = self.all.as_mut().expect("the slot is in the index");
                 let removed = lists.remove(list, position);
-                if removed.was_last {
+                if removed.left == 0 {
                     self.all = None;
                 }
                 removed
@@ -308,7 +308,7 @@ mod tests {
                 let own = &twins[slot as usize];
                 assert_eq!(found(&index, &parts, &hasher, own), [slot]);
             }
-            assert!(index.remove(0, 0, &parts).was_last);
+            assert_eq!(index.remove(0, 0, &parts).left, 0);
             assert_eq!(found(&index, &parts, &hasher, &twins[0]), [0; 0]);
             assert_eq!(found(&index, &parts, &hasher, &twins[1]), [1]);
         }
@@ -331,7 +331,7 @@ mod tests {
             if let Some(position) = positions[slot as usize].take() {
                 let removed = index.remove(slot, position, &parts);
                 let left = same(&parts[slot as usize], &positions);
-                assert_eq!(removed.was_last, left == 0);
+                assert_eq!(removed.left, left);
                 if let Some(moved) = removed.moved {
                     positions[moved as usize] = Some(position);
                 }

@@ -11,11 +11,12 @@
 //!
 //! | outcome | who dispatches | when |
 //! | --- | --- | --- |
-//! | [`dispatch_now`](Scheduler::dispatch_now) | this thread, or without inline dispatch the dispatcher | at once. If another thread has the dispatch lock, the events may be left after all |
+//! | [`dispatch_now`](Scheduler::dispatch_now) | this thread. The dispatcher does it without inline dispatch, or while a message for a [crowd](crate::registry::crowds) waits | at once. If another thread has the dispatch lock, the events may be left after all |
 //! | [`leave_in_ingress`](Scheduler::leave_in_ingress) | the holder of the baton, or else the dispatcher | by the dispatcher's next polls |
 //! | [`schedule_dispatcher_task`](Scheduler::schedule_dispatcher_task) | the dispatcher's task, without inline dispatch | when its executor runs it |
 //! | nothing, for an unwanted message | whoever takes a later step | once its batch or the ingress is full, or its revision is awaited |
 
+use std::mem;
 use std::time::Instant;
 
 use super::parker::Mode;
@@ -24,7 +25,9 @@ use super::{Scheduler, StepOutcome};
 use crate::change::Revision;
 use crate::engine::deferred::Deferred;
 use crate::engine::pipeline::Pipeline;
+use crate::registry::crowds::CrowdFilter;
 use crate::sync;
+use crate::sync::executor::Worker;
 use crate::sync::wait::Wakes;
 
 /// A message that was just published.
@@ -49,6 +52,8 @@ pub(crate) struct PublisherState {
     /// The number of wanted events since the publisher last dispatched.
     backlog: usize,
     skips_interest: bool,
+    /// The last revision that a crowd may want.
+    crowded: Revision,
     deferred: Deferred,
 }
 
@@ -58,6 +63,7 @@ impl PublisherState {
             pace: Pace::new(sync::now()),
             backlog: 0,
             skips_interest: false,
+            crowded: 0,
             deferred: Deferred {
                 reminders: Some(Wakes::default()),
                 ..Deferred::default()
@@ -73,6 +79,23 @@ impl PublisherState {
 }
 
 impl Scheduler {
+    /// Notes whether a crowd may want the message with this revision. `is_wanted_by` checks its keys against a filter.
+    #[inline(always)]
+    pub(crate) fn note_crowd(
+        &self,
+        publisher: &mut PublisherState,
+        revision: Revision,
+        is_wanted_by: impl Fn(&CrowdFilter) -> bool,
+    ) {
+        let crowds = &self.pipeline.crowds;
+        if crowds.all.is_empty() || !is_wanted_by(&crowds.all) {
+            return;
+        }
+        if is_wanted_by(&crowds.large) || Worker::current().is_none() {
+            publisher.crowded = revision;
+        }
+    }
+
     /// Ensures that a wanted or awaited message gets dispatched, by this thread or by another one.
     #[inline(always)]
     pub(crate) fn after_publish(&self, publisher: &mut PublisherState, message: Published) {
@@ -112,8 +135,9 @@ impl Scheduler {
 
     /// Tries to free capacity in a full ingress, for a publisher that must not wait.
     pub(crate) fn before_publish_fails(&self, publisher: &mut PublisherState, is_async: bool) {
-        // A stuck holder must not make the publish fail.
-        if self.baton.is_batching() {
+        // A stuck holder or dispatcher must not make the publish fail.
+        let has_left_crowd = mem::take(&mut publisher.crowded) > 0;
+        if self.baton.is_batching() || has_left_crowd {
             self.dispatch_at_pace(publisher, 0, false, is_async);
         }
         self.wake_dispatcher();
@@ -122,6 +146,8 @@ impl Scheduler {
     /// Tries to free capacity in a full ingress, for a publisher that will block otherwise.
     pub(crate) fn before_publish_blocks(&self, publisher: &mut PublisherState) {
         if self.allows_inline() {
+            // Waiting for the dispatcher would take as long as dispatching a crowd.
+            publisher.crowded = 0;
             self.dispatch_now(publisher);
         }
     }
@@ -235,11 +261,22 @@ impl Scheduler {
             // A publishing task may have changed threads, so record its thread again.
             self.baton.mark_batching();
         }
-        if self.allows_inline() {
+        if self.allows_inline() && !self.leaves_crowd(publisher) {
             self.dispatch_inline(&mut publisher.deferred);
         } else {
             self.parker.notify();
         }
+    }
+
+    /// Whether a message for a crowd waits, and is the dispatcher's job. Filling a crowd's queues takes far longer than
+    /// waking the dispatcher. Later messages are left too, because their dispatch would begin with the crowd's.
+    #[inline(always)]
+    fn leaves_crowd(&self, publisher: &PublisherState) -> bool {
+        if publisher.crowded <= self.pipeline.revisions.dispatched() {
+            return false;
+        }
+        // Only a thread of its own is sure to run. A watcher that cannot catch up needs the publisher's own dispatches.
+        self.parker.mode() == Mode::Thread && self.baton.max_backlog().is_none()
     }
 
     /// Takes steps on the publisher's thread until the ingress is empty, or until another thread has the dispatch lock.

@@ -128,6 +128,8 @@ impl Sender {
         self.take_room(closed);
         self.submitted(revision, events, 1);
         self.skips.forget_upto(revision);
+        // The gap concerns every watcher.
+        self.note_crowd(revision, |crowds, _| !crowds.is_empty());
         self.schedule(true, events, true, WaitPolicy::Block);
         chunk.clear();
         self.spare = chunk;

@@ -89,7 +89,7 @@ impl KeyTable {
         let index = self.rows.find(parts.hash(slot), has_slot);
         let index = index.expect("the slot is in the index");
         let removed = lists.remove(self.rows.get_mut(index), position);
-        if removed.was_last {
+        if removed.left == 0 {
             self.rows.remove(index);
         }
         removed

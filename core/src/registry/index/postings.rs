@@ -31,8 +31,8 @@ pub(crate) struct Added {
 pub(crate) struct Removed {
     /// The slot that moved to the removed slot's position.
     pub(crate) moved: Option<Slot>,
-    /// Whether no slot with an equal part is left.
-    pub(crate) was_last: bool,
+    /// The number of slots with an equal part that are left.
+    pub(crate) left: usize,
 }
 
 impl PostingList {
@@ -89,21 +89,19 @@ impl PostingLists {
         let Some(number) = list.list() else {
             return Removed {
                 moved: None,
-                was_last: true,
+                left: 0,
             };
         };
         let slots = &mut self.lists[number];
         slots.swap_remove(position as usize);
         let moved = slots.get(position as usize).copied();
+        let left = slots.len();
         if let [last] = slots[..] {
             self.lists.remove(number);
             *list = PostingList(last);
         } else if slots.len() < slots.capacity() / 4 {
             slots.shrink_to(slots.len() * 2);
         }
-        Removed {
-            moved,
-            was_last: false,
-        }
+        Removed { moved, left }
     }
 }

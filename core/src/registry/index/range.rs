@@ -139,7 +139,7 @@ impl RangeIndex {
     ) -> Removed {
         let at = self.find(start, end).expect("the slot is in the index");
         let removed = lists.remove(&mut self.nodes[at].list, position);
-        if removed.was_last {
+        if removed.left == 0 {
             self.root = self.unlink(self.root, at, start, end);
             self.nodes.remove(at);
         }
