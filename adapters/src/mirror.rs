@@ -65,8 +65,8 @@
 //!
 //! - `publish_transactions`, `resync` and a draft with `at` pass the store's revisions. The mirror trusts reads from
 //!   the first such call on.
-//! - `publish`, `publish_transaction` and a draft without `at` let the engine assign the revision. After one such call,
-//!   mirrors of that engine never trust a read again, even if the engine has a replay source or sparse revisions.
+//! - `commit`, `publish`, `publish_transaction` and a draft without `at` let the engine assign the revision. After one
+//!   such call, mirrors of that engine never trust a read again, even if the engine has a replay source or sparse revisions.
 //! - Before the first publish, the mirror trusts reads only with a source, a `Committer`, sparse revisions or a
 //!   [`Replay`](crate::Replay) source.
 //!

@@ -270,6 +270,29 @@ fn never_shows_half_of_an_unpublished_transaction() {
     }
 }
 
+/// The second read, which settles the first, must not be repeated for as long as another commit runs.
+#[test]
+fn waits_for_a_commit_without_reading_again() {
+    let (publisher, hub, _dispatcher) = inline_engine(Builder::new());
+    let publisher = Arc::new(Mutex::new(publisher));
+    let writer = Arc::clone(&publisher);
+    let mut reads = 0;
+    let read = move |_: SnapshotRequest| {
+        reads += 1;
+        match reads {
+            1 => _ = writer.lock().unwrap().publish_transaction(both("1")),
+            2 => return Err("the second read comes later"),
+            _ => assert_eq!(reads, 3),
+        }
+        Ok(Snapshot::at(100))
+    };
+    let (_mirror, mut driver) = Mirror::watch(&hub, Selector::all(), read).unwrap();
+    driver.try_step().unwrap_err();
+    let commit = || driver.try_step().map(|step| assert_eq!(step, Step::Idle));
+    publisher.lock().unwrap().commit(both("2"), commit).unwrap();
+    assert_eq!(driver.try_step(), Ok(Step::Loaded { revision: 2 }));
+}
+
 #[test]
 fn trusts_a_read_once_the_store_numbers() {
     let mut app = Mirrored::new(Builder::new(), 0);

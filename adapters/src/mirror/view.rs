@@ -101,6 +101,13 @@ impl<T> View<T> {
         self.revision.max(self.claimed)
     }
 
+    /// Whether the events after this state could take its values back. The mirror's next state replaces them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn awaits_reload(&self) -> bool {
+        self.awaits_reload
+    }
+
     /// The position of this state in the engine's history. A watch that starts
     /// [after](crate::WatchOptions::after) it delivers every later change. A view built directly from a
     /// snapshot has epoch 0.

@@ -219,12 +219,6 @@ impl HistoryCursor {
             Err(Step::Resync(resync)) => {
                 Covered::new(resync.revision(), Some(resync.unhealed(next)))
             }
-            Err(Step::Lagged(missing))
-                if missing.reason == LagReason::Removed
-                    && !engine.pipeline().config.replay.is_open() =>
-            {
-                self.skip_evicted(engine, missing)
-            }
             Err(Step::Lagged(missing)) => match self.read_log(reading, missing, ready) {
                 Ok(covered) => covered,
                 Err(pending) => return pending,
@@ -305,6 +299,9 @@ impl HistoryCursor {
             task,
             ..
         } = reading;
+        if missing.reason == LagReason::Removed && !engine.pipeline().config.replay.is_open() {
+            return Ok(self.skip_evicted(engine, missing));
+        }
         let join = || LogReader::join(&engine.log_reads, selector);
         let rare = self.rare.get_or_insert_default();
         let log = rare.log_reader.get_or_insert_with(join);

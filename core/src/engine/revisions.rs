@@ -1,6 +1,6 @@
 //! The revisions that tell how far publishing and dispatching are.
 //!
-//! Each of the four is written by one side only:
+//! Each of the four main ones is written by one side only:
 //!
 //! | revision | written by | meaning: everything up to it |
 //! | --- | --- | --- |

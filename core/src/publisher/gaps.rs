@@ -105,7 +105,10 @@ impl Publisher {
     ///
     /// If `revision` is the next revision, there is no gap, and the difference is an ordinary transaction.
     ///
-    /// Watchers do not ask the [`Replay`](crate::Replay) source for the skipped revisions while the history has the
+    /// After [`lost(7)`](Self::lost), **pass the difference from the state at revision 7**, because a consumer may
+    /// reach that state by a read or a replay. If you do not have that state, call `lost(32)` instead of `resync`.
+    ///
+    /// Watchers do not ask the [`Replay`](crate::Replay) source for the revisions of a healing lag while the history has the
     /// resync, but they do afterwards. The source's [`oldest`](crate::Replay::oldest) must then be above `revision`,
     /// unless the source has every original transaction up to `revision`.
     ///

@@ -72,6 +72,8 @@ pub(super) struct Stream {
     mirror: Option<Mirror>,
     /// The highest revision whose commit the last state can contain.
     newest_in_state: Revision,
+    /// Whether that state may be newer than the next events, so that another state must replace them.
+    awaits_reload: bool,
     have: Have,
     types: Option<KnownTypes>,
     /// Set if the feed serves a source.
@@ -109,6 +111,7 @@ impl Stream {
             own_epoch: current.own_epoch,
             mirror: current.mirror,
             newest_in_state: 0,
+            awaits_reload: false,
             have: current.have,
             types: current.types,
             status: current.status,
@@ -193,6 +196,7 @@ impl Stream {
             return;
         }
         self.newest_in_state = view.newest_commit();
+        self.awaits_reload = view.awaits_reload();
         let mut digests = None;
         if let Have::Runs(runs) = &self.have {
             digests = Some(Arc::clone(runs));
@@ -336,6 +340,10 @@ impl Stream {
                     let at = self.advance(revision);
                     self.out.ready(at, self.changes.finish_state().as_deref());
                     self.phase = Phase::Following;
+                    if self.awaits_reload {
+                        self.out.reset("lagged");
+                        self.load(revision + 1);
+                    }
                 }
             }
             Phase::Ended => {}

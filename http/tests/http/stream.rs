@@ -59,6 +59,31 @@ async fn a_locked_log_delays_no_live_client() {
     resuming.await.unwrap();
 }
 
+/// The store has no revisions. A commit fails during the first read, which is newer than the events before the lag.
+#[tokio::test]
+async fn no_value_goes_back_after_interrupted_read() {
+    let (mut publisher, hub) = Builder::new().epoch(1).spawn().unwrap();
+    let read = move |request: kvwatch::mirror::SnapshotRequest| {
+        if publisher.revision() == 0 {
+            for value in ["1", "2"] {
+                publisher.publish(Change::put("k", value)).unwrap();
+            }
+            publisher.commit([], || Err::<(), _>("full")).unwrap_err();
+            publisher.flush(HANG).unwrap();
+        }
+        let mut snapshot = Snapshot::at(request.at_least());
+        snapshot.insert("k", "2");
+        Ok::<_, Infallible>(snapshot)
+    };
+    let (mirror, mut driver) = Mirror::watch(&hub, Selector::all(), read).unwrap();
+    let mut events = Events::open(&Feed::with_state(mirror).public(), "state=true").await;
+    events.expect(&["hello"]).await;
+    driver.step().unwrap();
+    events.expect(&["state", "ready#1-0", "reset#"]).await;
+    driver.step().unwrap();
+    events.expect(&["state", "ready#1-3"]).await;
+}
+
 #[tokio::test]
 async fn sends_the_example_of_the_specification() {
     let mut state = Snapshot::at(41);

@@ -57,19 +57,20 @@ impl<R: SnapshotReader, T> Updater<R, T> {
     /// Accepts a snapshot, if it is not older than the view and connects to a watcher. `before` is the hub's revision
     /// before the read.
     fn install(&mut self, snapshot: Snapshot, at_least: Revision, before: Revision) -> Outcome<R> {
-        let after = self.shared.hub.begun_revision();
-        if (self.catch_up.as_ref()).is_some_and(|first| first.revision() < after) {
+        let hub = &self.shared.hub;
+        if (self.catch_up.as_ref()).is_some_and(|first| first.revision() < hub.revision()) {
             // The publish that the first read needed has come. This read could need yet another one.
             self.phase = Phase::Following;
             return Ok(None);
         }
+        let after = hub.begun_revision();
         let number = snapshot.revision();
         if number > MAX_REVISION {
             return Err(MirrorError::Revision { revision: number });
         }
         let read = snapshot.into_view();
         // The read has every commit up to `revision`, and may have those up to `claimed`.
-        let (revision, claimed) = match self.shared.hub.numbering() {
+        let (revision, claimed) = match hub.numbering() {
             Numbering::Store => (number, number),
             // The first publish will show whether the number is right: see `check_numbering`.
             Numbering::Unknown => (number.min(before), number),
