@@ -11,7 +11,8 @@ use crate::machine::Machine;
 use crate::peer::Setup;
 use crate::peers::Peers;
 use crate::progress::OUTSTANDING;
-use crate::report::Report;
+use crate::report::{Report, SUMMARY_RUNS};
+use crate::row::Row;
 use crate::work;
 use crate::workloads::{Scale, Workload};
 
@@ -32,7 +33,7 @@ struct Args {
     /// The folder for the table (Markdown and JSON) and the plots (SVG)
     #[arg(long, default_value = "target/bench")]
     out: PathBuf,
-    /// Measure only the rows of the summary, which include those of the README
+    /// Measure only the rows of the summary, which include those of the README, in three runs
     #[arg(long)]
     summary: bool,
     /// The folder of the pages for readers: renews the summary, the appendix and the README above it, all from this run
@@ -165,7 +166,6 @@ fn run_groups(peers: &Peers, args: &Args) -> Result<(), String> {
         quick: args.quick,
         steps_per_ms: work::calibrate(),
     };
-    let calibration = format!("--steps-per-ms={}", scale.steps_per_ms);
     let workloads = match &args.workloads[..] {
         [] => {
             eprintln!(
@@ -177,27 +177,16 @@ fn run_groups(peers: &Peers, args: &Args) -> Result<(), String> {
         named => named,
     };
     let rounds = usize::from(args.rounds);
-    let (machine, mut rows) = (Machine::prepare(), Vec::new());
-    for workload in workloads {
-        let value = workload.to_possible_value().expect("none is skipped");
-        for (index, mut group) in workload.groups(scale).into_iter().enumerate() {
-            group.rows.retain(|row| args.options || !row.is_of_option());
-            if args.summary {
-                group.rows.retain(|row| row.headline.is_some());
-            }
-            if !args.rows.is_empty() && !args.rows.iter().any(|text| group.has_row(text)) {
-                continue;
-            }
-            if let Some(row) = group.rows.first() {
-                eprintln!("{}: {} ...", group.workload, row.name);
-            }
-            let measured = group.run(peers, rounds, |case| {
-                let (group, case) = (index.to_string(), case.to_string());
-                let mut arguments = vec![value.get_name(), &group, &case, &calibration];
-                arguments.extend(args.quick.then_some("--quick"));
-                run_in_child(&arguments)
-            })?;
-            rows.extend(measured);
+    let machine = Machine::prepare();
+    let mut rows = run_once(peers, args, workloads, scale, args.summary)?;
+    if args.summary || args.page.is_some() {
+        // The machine's speed drifts for minutes at a time, so the rounds of one run can agree on a wrong ratio.
+        for _ in 1..SUMMARY_RUNS {
+            let later = run_once(peers, args, workloads, scale, true)?;
+            let headlines = rows.iter_mut().filter(|row| row.headline.is_some());
+            headlines
+                .zip(later)
+                .for_each(|(row, later)| row.add_run(later));
         }
     }
     if rows.is_empty() && !args.rows.is_empty() {
@@ -219,4 +208,39 @@ fn run_groups(peers: &Peers, args: &Args) -> Result<(), String> {
         eprintln!("wrote {}", path.display());
     }
     Ok(())
+}
+
+/// Measures each selected row, or only those of the summary.
+fn run_once(
+    peers: &Peers,
+    args: &Args,
+    workloads: &[Workload],
+    scale: Scale,
+    is_summary: bool,
+) -> Result<Vec<Row>, String> {
+    let calibration = format!("--steps-per-ms={}", scale.steps_per_ms);
+    let mut rows = Vec::new();
+    for workload in workloads {
+        let value = workload.to_possible_value().expect("none is skipped");
+        for (index, mut group) in workload.groups(scale).into_iter().enumerate() {
+            group.rows.retain(|row| args.options || !row.is_of_option());
+            if is_summary {
+                group.rows.retain(|row| row.headline.is_some());
+            }
+            if !args.rows.is_empty() && !args.rows.iter().any(|text| group.has_row(text)) {
+                continue;
+            }
+            if let Some(row) = group.rows.first() {
+                eprintln!("{}: {} ...", group.workload, row.name);
+            }
+            let measured = group.run(peers, usize::from(args.rounds), |case| {
+                let (group, case) = (index.to_string(), case.to_string());
+                let mut arguments = vec![value.get_name(), &group, &case, &calibration];
+                arguments.extend(args.quick.then_some("--quick"));
+                run_in_child(&arguments)
+            })?;
+            rows.extend(measured);
+        }
+    }
+    Ok(rows)
 }

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use crate::machine::Machine;
 use crate::peers::Peers;
 use crate::row::Row;
+pub(crate) use summary::SUMMARY_RUNS;
 
 /// The rows of all groups.
 #[derive(Debug)]

@@ -47,7 +47,7 @@ row with each other, not with another machine's.
   *Task* means `inline_dispatch(false)` with `run_async`. The *router* is d-engine's design: a `broadcast` to one task, and a channel per watcher.
 
 Each row shows the two best peers and the best bare channel. The command prints all of them, and each case behind a mean. The best figure,
-without the bare channels, is **bold**. Comparisons with a million watchers run only three rounds.
+without the bare channels, is **bold**. Comparisons with a million watchers run only three rounds. The rows of the summary run three times as many.
 ";
 
 /// They match no keys, and are no alternative to kvwatch.
@@ -61,10 +61,33 @@ const CHANNELS: [&str; 7] = [
     names::WAKES,
 ];
 
+/// The README's definitions of the peers. It shows only those that its table names.
+const PEERS: [(&str, &str); 7] = [
+    (
+        names::DIRECT,
+        "a map of tokio channels, to which the writer sends by itself",
+    ),
+    (
+        names::ROUTER,
+        "d-engine's design: a task forwards events to a channel per watcher",
+    ),
+    (
+        names::D_ENGINE,
+        "the watch manager of the crate `d-engine-core`",
+    ),
+    (names::BROADCAST, "tokio's broadcast channel"),
+    (
+        names::BROADCAST_ARC,
+        "tokio's broadcast channel, with each event behind an `Arc`",
+    ),
+    (names::BUS, "a crate for broadcasts"),
+    (names::MULTIQUEUE, "a crate for broadcasts"),
+];
+
 /// The rows that matter most, with their command and hardware.
 pub(super) fn summary(rows: &[Row], rounds: usize, machine: &str) -> String {
     format!(
-        "`make bench W=--summary` measures these rows: medians of {rounds} rounds on {machine}\n\n{}",
+        "`make bench W=--summary` measures these rows: medians of three runs of {rounds} rounds each, on {machine}\n\n{}",
         summary::render(rows, |peer| !CHANNELS.contains(&peer)),
     )
 }
@@ -72,14 +95,21 @@ pub(super) fn summary(rows: &[Row], rounds: usize, machine: &str) -> String {
 /// The README's section.
 pub(super) fn speed(rows: &[Row], machine: &str) -> String {
     let hardware = machine.lines().next().unwrap_or_default();
+    let table = summary::render_short(rows, |peer| !CHANNELS.contains(&peer));
+    let named = PEERS
+        .iter()
+        .filter(|(name, _)| table.contains(&format!("| {name}: ")));
+    let definitions: String = named
+        .map(|(name, what)| format!("- *{name}* is {what}.\n"))
+        .collect();
     format!(
-        "{}\n`make bench` measures these medians, on {hardware}\n\
+        "{table}\n`make bench` measures these medians in three runs, on {hardware} A row is a tie unless all runs agree. \
+         The apply loop's figures are per chunk of entries, as means over eight shapes.\n\n\
+         {definitions}\n\
          If all cores are busy, kvwatch's p99 latency can reach milliseconds where a channel's stays at microseconds.\n\
-         *Direct* is a map of tokio channels, to which the writer sends by itself. *Broadcast* is tokio's channel, and *bus* is a crate for broadcasts.\n\
-         The *router* is d-engine's design: a task forwards events to a channel per watcher.\n\
-         Two busy tokio workers accept only about 10,000 wakes per second from other threads. More wakes queue up, which causes the long latency on a busy runtime, for *direct* as for kvwatch. [Give the watchers a runtime of their own](docs/library/guarantees.md#a-thread-wakes-tasks-on-a-busy-tokio-runtime).\n\
+         Two busy tokio workers accept only about 10,000 wakes per second from other threads. More wakes queue up, which causes the long latency on a busy runtime. \
+         [Give the watchers a runtime of their own](docs/library/guarantees.md#a-thread-wakes-tasks-on-a-busy-tokio-runtime).\n\
          [Benchmarks](docs/{FILE}) has more rows.\n",
-        summary::render_short(rows, |peer| !CHANNELS.contains(&peer)),
     )
 }
 

@@ -6,25 +6,29 @@ use crate::peers::names;
 use crate::row::{Estimate, Row, Unit};
 use crate::statistics;
 
+/// The number of separate runs behind each row.
+pub(crate) const SUMMARY_RUNS: usize = 3;
+
 const HEAD: &str = "\
-The ratio is kvwatch's speed divided by that of the best peer: above 1, kvwatch is faster. It is the median over the
-rounds, and the spread is their middle half. A row is a tie if its spread includes 1. Each ratio compares two runs of the
-same round, so on a noisy row it can differ from the ratio of the two medians.
+The ratio is kvwatch's speed divided by that of the best peer: above 1, kvwatch is faster. Each run has a ratio, the median
+over its rounds. The table shows the median of the runs, and the spread is from the lowest to the highest. A row is a win
+or a loss only if all runs agree. A ratio compares the same rounds, so on a noisy row it can differ from that of the two medians.
 
 | workload | kvwatch | best peer | faster | ratio | spread |
 | --- | --- | --- | --- | --- | --- |
 ";
 
 /// The headlines of the README's rows.
-pub(super) const IN_README: [&str; 8] = [
-    "throughput to 100,000 waiting tasks, one per key",
+pub(super) const IN_README: [&str; 9] = [
+    "a Raft node's apply loop: its own time",
+    "a Raft node's apply loop: delivery, p50",
+    "that loop with the dispatcher as a task: its own time",
+    "that loop with the dispatcher as a task: delivery, p50",
+    "CPU time of a publish to 10,000 tasks",
     "throughput to 1,000 tasks that watch one key",
+    "throughput to 100,000 waiting tasks, one per key",
     "throughput to one thread",
-    "latency from task to task on an idle runtime, p50",
     "latency of 20,000 wakes/s from a thread to a busy runtime, p50",
-    "that latency with the watchers on their own runtime, p50",
-    "cost of a publish that wakes 100 tasks",
-    "cost of that publish with `inline_dispatch(false)`",
 ];
 
 /// The table. `is_rival` tells the peers that compete from the bare channels.
@@ -58,11 +62,13 @@ fn cells(row: &Row, is_rival: impl Fn(&str) -> bool) -> Option<[String; 6]> {
     let ratios: Vec<f64> = rounds
         .map(|(&ours, &best)| row.unit.speed(ours) / row.unit.speed(best))
         .collect();
-    let ratio = statistics::median(&ratios);
+    let runs = ratios.chunks(ratios.len().div_ceil(SUMMARY_RUNS));
+    let mut runs: Vec<f64> = runs.map(statistics::median).collect();
+    runs.sort_by(f64::total_cmp);
+    let ratio = statistics::median(&runs);
     // Rounded as the table shows them, so that the verdict agrees with the printed spread.
-    let quartile = |fraction| two_digits(statistics::percentile(&ratios, fraction));
-    let low = quartile(0.25);
-    let high = quartile(0.75);
+    let low = two_digits(runs[0]);
+    let high = two_digits(runs[runs.len() - 1]);
     let shown = |text: &str| text.parse().expect("it is a formatted number");
     Some([
         title.to_owned(),
@@ -127,27 +133,41 @@ mod tests {
         assert_eq!(readable(Unit::Microseconds, 41_244.0), "41.2 ms");
     }
 
-    #[test]
-    fn shows_a_loss_as_a_ratio_below_one() {
-        let estimate = |rounds: [f64; 3]| Estimate::new(rounds.into());
-        let row = Row {
+    /// A row of latencies beside a slow peer, this fast one, and a bare channel.
+    fn row(ours: &[f64], fast: &[f64]) -> Row {
+        let estimate = |rounds: &[f64]| Estimate::new(rounds.into());
+        Row {
             workload: "W8",
             name: "p50".to_owned(),
             unit: Unit::Microseconds,
-            ours: estimate([8.0, 10.0, 20.0]),
+            ours: estimate(ours),
             peers: vec![
-                ("slow", estimate([50.0; 3])),
-                ("fast", estimate([4.0, 6.0, 5.0])),
-                ("bare", estimate([1.0; 3])),
+                ("slow", estimate(&vec![50.0; ours.len()])),
+                ("fast", estimate(fast)),
+                ("bare", estimate(&vec![1.0; ours.len()])),
             ],
             verdicts: Vec::new(),
             cell: None,
             plot: None,
             headline: Some("latency"),
-        };
+        }
+    }
+
+    #[test]
+    fn shows_a_loss_as_a_ratio_below_one() {
+        let row = row(&[8.0, 10.0, 20.0], &[4.0, 6.0, 5.0]);
         assert_eq!(
             line(&cells(&row, |name| name != "bare").unwrap()),
             "| latency | 10.0 µs | fast: 5.00 µs | **fast** | 0.50 | 0.25 to 0.60 |\n"
         );
+    }
+
+    #[test]
+    fn one_dissenting_run_makes_a_tie() {
+        let mut runs = row(&[2.0; 3], &[4.0; 3]);
+        runs.add_run(row(&[5.0, 5.0, 1.0], &[4.0; 3]));
+        runs.add_run(row(&[2.0; 3], &[4.0; 3]));
+        let cells = cells(&runs, |name| name != "bare").unwrap();
+        assert_eq!(cells[3..], ["tie", "2.0", "0.80 to 2.0"]);
     }
 }

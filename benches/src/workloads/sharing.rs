@@ -19,6 +19,10 @@ const ROUTERS: [&str; 3] = [D_ENGINE, ROUTER, DIRECT];
 pub(super) fn groups(scale: Scale) -> Vec<Group> {
     vec![
         wake_all(scale),
+        crowd(scale, 1_000, false),
+        crowd(scale, 10_000, false),
+        crowd(scale, 1_000, true),
+        crowd(scale, 10_000, true),
         blocking_handler(scale, 1, "the publisher's 1 ms timer", 0),
         blocking_handler(scale, 2, "latency to another watcher", 1),
         busy_runtime(scale),
@@ -53,6 +57,7 @@ fn wake_all(scale: Scale) -> Group {
     let job = Job::WakeAll(WakeAll {
         tasks: 100,
         events: scale.of(2_000),
+        is_from_task: false,
     });
     let cost = delay("a publish wakes 100 tasks: until it returns, p50", 0)
         .headline("cost of a publish that wakes 100 tasks");
@@ -72,6 +77,23 @@ fn wake_all(scale: Scale) -> Group {
         not_inline(&last).headline("until the last has the event, with `inline_dispatch(false)`");
     let rows = [cost, cost_not_inline, last, last_not_inline];
     compare(&job, &ALL, rows).case(label, OURS_NOT_INLINE, job)
+}
+
+fn crowd(scale: Scale, tasks: u64, is_from_task: bool) -> Group {
+    let job = Job::WakeAll(WakeAll {
+        tasks,
+        events: scale.of(100),
+        is_from_task,
+    });
+    let publisher = if is_from_task { "task" } else { "thread" };
+    let name = format!("a {publisher} publishes to {},000 tasks", tasks / 1_000);
+    let mut cost = delay(format!("{name}: its CPU time, p50"), 2);
+    let mut last = delay(format!("{name}: until the last has the event, p50"), 1);
+    if tasks == 10_000 && !is_from_task {
+        cost = cost.headline("CPU time of a publish to 10,000 tasks");
+        last = last.headline("until the last of 10,000 tasks has the event, p50");
+    }
+    compare(&job, &ROUTERS, [cost, last])
 }
 
 fn blocking_handler(scale: Scale, watchers: usize, waiter: &str, reading: usize) -> Group {
