@@ -339,9 +339,13 @@ impl Builder {
 
     /// Sets whether publishing and receiving threads may also dispatch events. Default: `true`.
     ///
-    /// Inline dispatch halves the latency of a single event, but **runs wakers inside `publish`**. Turn it off if a
-    /// commit must not wait while many watchers are matched, if wakers may block, or if watchers run at a low priority
-    /// on a busy machine. A publish then only hands its events to the dispatcher, and
+    /// Inline dispatch halves the latency of a single event, but **runs wakers inside `publish`**. It leaves a *crowd*
+    /// to the dispatcher's thread: over 256 watchers of one key, prefix or range, or at least 1,000 if one of tokio's
+    /// workers publishes. The publisher dispatches a crowd only if there is no such thread, if its queue is full, or if
+    /// any watcher needs the protection against bursts.
+    ///
+    /// Turn inline dispatch off if a commit must not wait while watchers are matched, if wakers may block, or if
+    /// watchers run at a low priority on a busy machine. A publish then only hands its events to the dispatcher, and
     /// [`try_recv`](crate::Watcher::try_recv) finds them only once they are dispatched.
     ///
     /// **Turning it off also removes the protection against bursts.** Some watchers lose events if their queue

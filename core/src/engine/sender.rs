@@ -18,7 +18,6 @@ use crate::engine::numbering::Numbering;
 use crate::engine::scheduler::blocking::Awaited;
 use crate::engine::scheduler::publishing::{Published, PublisherState};
 use crate::error::{PublishError, PublishErrorKind};
-use crate::lagged::{LagReason, Lagged};
 use crate::options::Writer;
 use crate::registry::crowds::CrowdFilter;
 use crate::registry::key_hash::KeyHasher;
@@ -302,11 +301,8 @@ impl Sender {
     /// Tells the scheduler whether a crowd may want the message with this revision.
     #[inline(always)]
     fn note_crowd(&mut self, revision: Revision, wants: impl Fn(&CrowdFilter, &KeyHasher) -> bool) {
-        let hasher = &self.engine.pipeline().hasher;
         let scheduler = &self.engine.scheduler;
-        scheduler.note_crowd(&mut self.scheduling, revision, |crowds| {
-            wants(crowds, hasher)
-        });
+        scheduler.note_crowd(&mut self.scheduling, revision, wants);
     }
 
     /// Without a history, an event that no watcher wants is not sent.
@@ -507,60 +503,6 @@ impl Sender {
             Ok(true) => Poll::Ready(Ok(())),
             Ok(false) => Poll::Pending,
             Err(reason) => Poll::Ready(Err(reason)),
-        }
-    }
-}
-
-/// # Skipped revisions
-impl Sender {
-    /// Reports the revisions that the chunk skips at its start. Call it right before sending the chunk, because it also
-    /// removes the revisions up to the chunk's `last` from the unpublished ones.
-    #[inline]
-    fn report_skipped_by(&mut self, chunk: &Chunk, last: Revision) {
-        let first = chunk.revisions().next().unwrap_or(last);
-        if first > self.last + 1 {
-            self.report_skipped(first);
-        }
-        self.skips.forget_upto(last);
-    }
-
-    /// Reports the revisions between `self.last` and `first` as lost, if a commit may be among them.
-    #[inline(never)]
-    fn report_skipped(&mut self, first: Revision) {
-        if self.skips.may_hide_commit(self.last + 1..first) {
-            self.pass_over(self.gap_up_to(first - 1, false), true);
-        }
-    }
-
-    /// Advances past revisions that will never be published. Records them as a gap if `had_events` is set, which means
-    /// that they had or may have had events. If a commit may be missing before them, the gap is always recorded, and
-    /// extends back to `self.last + 1`. A gap concerns every watcher, so the dispatcher is woken at once instead of by
-    /// the next wanted event.
-    fn pass_over(&mut self, mut revisions: Lagged, had_events: bool) {
-        let skips_commit = self.skips.may_hide_commit(self.last + 1..revisions.first);
-        if skips_commit {
-            revisions.first = self.last + 1;
-        }
-        let last = revisions.last;
-        self.engine.pipeline().revisions.claim(last);
-        if had_events || skips_commit {
-            self.engine.pipeline().ingress.record_gap(revisions);
-            self.note_crowd(last, |crowds, _| !crowds.is_empty());
-        }
-        self.last = last;
-        self.skips.is_in_doubt = false;
-        self.engine.pipeline().revisions.mark_published(last);
-        self.skips.forget_upto(last);
-        self.engine.scheduler.wake_dispatcher();
-    }
-
-    /// Returns a gap from the next revision through `last`.
-    fn gap_up_to(&self, last: Revision, heals: bool) -> Lagged {
-        Lagged {
-            first: self.last + 1,
-            last,
-            reason: LagReason::Lost,
-            heals,
         }
     }
 }

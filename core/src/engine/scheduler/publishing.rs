@@ -26,6 +26,7 @@ use crate::change::Revision;
 use crate::engine::deferred::Deferred;
 use crate::engine::pipeline::Pipeline;
 use crate::registry::crowds::CrowdFilter;
+use crate::registry::key_hash::KeyHasher;
 use crate::sync;
 use crate::sync::executor::Worker;
 use crate::sync::wait::Wakes;
@@ -79,19 +80,19 @@ impl PublisherState {
 }
 
 impl Scheduler {
-    /// Notes whether a crowd may want the message with this revision. `is_wanted_by` checks its keys against a filter.
+    /// Notes whether a crowd may want the message with this revision. `wants` checks its keys against a filter.
     #[inline(always)]
     pub(crate) fn note_crowd(
         &self,
         publisher: &mut PublisherState,
         revision: Revision,
-        is_wanted_by: impl Fn(&CrowdFilter) -> bool,
+        wants: impl Fn(&CrowdFilter, &KeyHasher) -> bool,
     ) {
-        let crowds = &self.pipeline.crowds;
-        if crowds.all.is_empty() || !is_wanted_by(&crowds.all) {
+        let Pipeline { crowds, hasher, .. } = &self.pipeline;
+        if crowds.all.is_empty() || !wants(&crowds.all, hasher) {
             return;
         }
-        if is_wanted_by(&crowds.large) || Worker::current().is_none() {
+        if wants(&crowds.large, hasher) || Worker::current().is_none() {
             publisher.crowded = revision;
         }
     }
