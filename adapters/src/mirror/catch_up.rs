@@ -48,9 +48,9 @@ impl<T> CatchUp<T> {
         self.read.claimed.min(self.after + 1)
     }
 
-    /// The revision that the view must reach, while the hub is at `published`.
-    pub(super) fn target(&self, published: Revision) -> Revision {
-        self.newest_in_read().min(published.max(self.after))
+    /// The revision that the view must reach, while `begun` is the last revision that is sure to come.
+    pub(super) fn target(&self, begun: Revision) -> Revision {
+        self.newest_in_read().min(begun)
     }
 
     pub(super) fn apply(&mut self, batch: &Batch<'_>, decode: &mut dyn Decode<T>) {

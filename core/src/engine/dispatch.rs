@@ -140,7 +140,7 @@ impl Pipeline {
         let mut queued = 0;
         let mut last_served = None;
         let mut last_woken = None;
-        let mut copies = Copies::new(segment, self.config.history_absorbs_bursts());
+        let mut copies = Copies::new(segment);
         for (watcher, picking) in state.matched.drain(..) {
             state.slot_marks[watcher as usize] = 0;
             let queue = registry.queue(watcher);
@@ -318,7 +318,7 @@ impl Pipeline {
         let registry = self.registry.read();
         if let Some(segment) = difference {
             state.find_matches(&registry, &self.hasher, &segment.records);
-            let mut copies = Copies::new(segment, self.config.history_absorbs_bursts());
+            let mut copies = Copies::new(segment);
             for (watcher, picking) in state.matched.drain(..) {
                 state.slot_marks[watcher as usize] = 0;
                 let run = Some(Run::new(segment, picking));

@@ -150,9 +150,6 @@ const SPARSE_FACTOR: usize = 8;
 const MIN_DETACH_BYTES: usize = 2 * 1024;
 /// For fewer records, the search for an equal run takes longer than a copy.
 const MIN_SHARED: usize = 8;
-/// Every watcher may have a private copy of this size from a large segment. Larger copies share a budget, because each
-/// watcher of a crowd may want slightly different records, and their copies would multiply a transaction's memory.
-pub(crate) const FREE_COPY_BYTES: usize = 16 * 1024;
 
 impl Run {
     #[inline(always)]
@@ -197,7 +194,7 @@ impl Run {
         if self.bytes() < MIN_DETACH_BYTES || self.len() * SPARSE_FACTOR > self.records.len() {
             return false;
         }
-        let own = self.own_bytes();
+        let own: usize = (0..self.len()).map(|nth| self.bytes_of(nth)).sum();
         own * SPARSE_FACTOR <= self.bytes() && own <= max_bytes
     }
 
@@ -219,11 +216,6 @@ impl Run {
     /// The bytes that the nth record holds in memory by itself.
     pub(crate) fn bytes_of(&self, nth: usize) -> usize {
         self.records.bytes_of(self.record(nth))
-    }
-
-    /// The bytes that a copy of this run holds in memory.
-    fn own_bytes(&self) -> usize {
-        (0..self.len()).map(|nth| self.bytes_of(nth)).sum()
     }
 
     /// The index in the segment of the nth record.
@@ -467,7 +459,7 @@ mod tests {
         let is_copied = |run: Run| !Arc::ptr_eq(&run.records, &segment.records);
         let run = |count| Run::new(&segment, Picking::new(0..count));
         let capacity = 64 * 1024;
-        let mut copies = Copies::new(&segment, true);
+        let mut copies = Copies::new(&segment);
         let mut queue = |span| {
             let run = Run::new(&segment, Picking::new(span));
             is_copied(copies.detach_unless_dense(run, capacity))

@@ -78,7 +78,7 @@ impl Shared {
         self.appended.store(last, SeqCst);
         let picking = Picking::new(0..revisions.len() as u32);
         let run = Run::new(&segment, picking);
-        let enqueued = self.queue.enqueue(run, &mut Copies::new(&segment, true));
+        let enqueued = self.queue.enqueue(run, &mut Copies::new(&segment));
         self.dispatched.store(last, SeqCst);
         if let Some(waiter) = enqueued.waiter {
             waiter.wake();

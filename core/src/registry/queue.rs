@@ -34,7 +34,7 @@ use crate::end::{End, EndReason};
 use crate::id::WatcherId;
 use crate::lagged::Lagged;
 use crate::log::runs::Runs;
-use crate::log::segment::{Copies, FREE_COPY_BYTES, Run};
+use crate::log::segment::{Copies, Run};
 use crate::options::{Filter, Overflow};
 use crate::stats::WatcherStats;
 use crate::sync::SpinThenSleepMutex;
@@ -334,33 +334,19 @@ impl Queue {
     #[inline(always)]
     fn push_run(&self, state: &mut State, mut run: Run, copies: &mut Copies) {
         let held = state.bytes.saturating_add(run.bytes());
-        if held > self.capacity_bytes / SHARED_FRACTION {
-            let free_bytes = self.free_copy_bytes(&run, copies);
-            run = if held <= self.capacity_bytes {
-                copies.detach_if_sparse(run, free_bytes)
-            } else if state.runs.is_empty() {
-                // An empty queue accepts one revision of any size, so the run may far exceed `capacity_bytes`.
-                copies.detach_unless_dense(run, free_bytes)
+        if held > self.capacity_bytes {
+            // An empty queue accepts one revision of any size, so the run may far exceed `capacity_bytes`.
+            run = if state.runs.is_empty() {
+                copies.detach_unless_dense(run, self.capacity_bytes)
             } else {
-                copies.detach_within_budget(run, free_bytes)
+                copies.detach(run)
             };
+        } else if held > self.capacity_bytes / SHARED_FRACTION {
+            run = copies.detach_if_sparse(run, self.capacity_bytes);
         }
         state.events += run.len() as u32;
         state.bytes += run.bytes();
         state.runs.push_back(run);
-    }
-
-    /// The size of the copy of this run that needs no budget.
-    ///
-    /// Without a copy, the queue is charged for the whole segment, and may overflow at the next event. A watcher that
-    /// cannot catch up therefore always gets the copy of a run that leaves it some capacity.
-    fn free_copy_bytes(&self, run: &Run, copies: &Copies) -> usize {
-        let can_catch_up = copies.has_history && self.overflow != Overflow::Cancel;
-        if run.is_worth_sharing() && (can_catch_up || run.len() >= self.capacity as usize) {
-            FREE_COPY_BYTES.min(self.capacity_bytes)
-        } else {
-            self.capacity_bytes
-        }
     }
 
     /// Counts the events from `skip` on that fit into the queue. Only whole revisions count, and the first revision

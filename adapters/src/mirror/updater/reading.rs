@@ -58,12 +58,12 @@ impl<R: SnapshotReader, T> Updater<R, T> {
     /// before the read.
     fn install(&mut self, snapshot: Snapshot, at_least: Revision, before: Revision) -> Outcome<R> {
         let hub = &self.shared.hub;
-        if (self.catch_up.as_ref()).is_some_and(|first| first.revision() < hub.revision()) {
-            // The publish that the first read needed has come. This read could need yet another one.
+        let after = hub.begun_revision();
+        if (self.catch_up.as_ref()).is_some_and(|first| first.revision() < after) {
+            // The commit that the first read needed has begun. This read could need yet another one.
             self.phase = Phase::Following;
             return Ok(None);
         }
-        let after = hub.begun_revision();
         let number = snapshot.revision();
         if number > MAX_REVISION {
             return Err(MirrorError::Revision { revision: number });
@@ -173,7 +173,7 @@ impl<R: SnapshotReader, T> Updater<R, T> {
         polled: Poll<Result<(), RecvError>>,
         cx: &mut Context<'_>,
     ) -> Poll<Outcome<R>> {
-        let target = catch_up.target(self.shared.hub.revision());
+        let target = catch_up.target(self.shared.hub.begun_revision());
         match polled {
             Poll::Ready(Ok(())) => {
                 if let Ok(batch) = self.watcher.try_recv_batch() {

@@ -11,10 +11,8 @@ use super::{Picks, Run, Segment};
 /// Watchers of the same records share one copy. Each queue is still charged for all of it.
 #[derive(Debug, Default)]
 pub(crate) struct Copies {
-    /// The bytes that all queues may still spend on copies that are not free.
+    /// The bytes that all queues may still copy beyond their capacity.
     budget: usize,
-    /// Whether a watcher that overflows can catch up from the history.
-    pub(crate) has_history: bool,
     /// Watchers of the same keys are mostly dispatched one after the other, so this finds most copies.
     last: Option<Copied>,
     /// The copies that are [worth sharing](Run::is_worth_sharing), whatever the order of their watchers.
@@ -28,18 +26,20 @@ struct Copied {
 }
 
 impl Copies {
-    pub(crate) fn new(segment: &Segment, has_history: bool) -> Self {
+    pub(crate) fn new(segment: &Segment) -> Self {
         Self {
             // Beyond the size of the segment, sharing it takes less memory than further copies.
             budget: segment.bytes(),
-            has_history,
             last: None,
             large: None,
         }
     }
 
-    /// Like [`Run::detach`], but remembers the copy for other watchers of the same records.
-    fn detach(&mut self, run: Run) -> Run {
+    /// Like [`Run::detach`], but reuses a copy of the same records.
+    pub(crate) fn detach(&mut self, run: Run) -> Run {
+        if let Some(copy) = self.copy_of(&run) {
+            return copy.clone();
+        }
         let copy = run.detach();
         if run.is_worth_sharing() {
             let large = self.large.get_or_insert_default();
@@ -52,35 +52,29 @@ impl Copies {
         copy
     }
 
-    /// Like [`Run::detach_if_sparse`], but a new copy above `free_bytes` needs the budget.
-    pub(crate) fn detach_if_sparse(&mut self, run: Run, free_bytes: usize) -> Run {
-        if run.is_sparse(usize::MAX) {
-            self.detach_within_budget(run, free_bytes)
+    /// See [`Run::detach_if_sparse`].
+    pub(crate) fn detach_if_sparse(&mut self, run: Run, max_bytes: usize) -> Run {
+        if run.is_sparse(max_bytes) {
+            self.detach(run)
         } else {
             run
         }
     }
 
     /// Copies the run, unless its records are half of the segment or more. This lets many watchers share one large
-    /// transaction. A new copy above `free_bytes` needs the budget.
-    pub(crate) fn detach_unless_dense(&mut self, run: Run, free_bytes: usize) -> Run {
+    /// transaction.
+    ///
+    /// A new copy above `max_bytes` is charged to the budget, and is made only if the budget covers it.
+    pub(crate) fn detach_unless_dense(&mut self, run: Run, max_bytes: usize) -> Run {
         if run.len() == run.records.len() {
             return run;
         }
-        if self.copy_of(&run).is_none() && run.own_bytes() >= run.bytes() / 2 {
-            return run;
-        }
-        self.detach_within_budget(run, free_bytes)
-    }
-
-    /// Copies the run, unless that takes a new copy above `free_bytes` which the budget does not cover.
-    pub(crate) fn detach_within_budget(&mut self, run: Run, free_bytes: usize) -> Run {
         if let Some(copy) = self.copy_of(&run) {
             return copy.clone();
         }
-        let own = run.own_bytes();
-        let charge = if own > free_bytes { own } else { 0 };
-        if charge > self.budget {
+        let own: usize = (0..run.len()).map(|nth| run.bytes_of(nth)).sum();
+        let charge = if own > max_bytes { own } else { 0 };
+        if own >= run.bytes() / 2 || charge > self.budget {
             return run;
         }
         self.budget -= charge;

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 
 use foldhash::HashMap;
 
-use super::{FREE_COPY_BYTES, Picks, Run};
+use super::{Picks, Run};
 use crate::log::records::Records;
 use crate::sync::Mutex;
 
@@ -43,8 +43,6 @@ pub(crate) struct Selections(Arc<Mutex<Table>>);
 struct Table {
     /// The records that watchers have picked, each with their copy while a watcher holds one.
     known: HashMap<Picks, Weak<Records>>,
-    /// The bytes of the copies that were not free. Beyond the segment's size, sharing it takes less memory.
-    charged: usize,
     /// The watchers that have left since unused entries were last removed.
     departures: usize,
 }
@@ -62,7 +60,7 @@ impl Selections {
             table.known.insert(run.picks.clone(), Weak::new());
         }
         drop(table);
-        if !run.is_sparse(max_bytes) || !self.charge(&run) {
+        if !run.is_sparse(max_bytes) {
             return run;
         }
         // Races with other readers of the same records. Each thread may make a copy, and later readers get the last one.
@@ -70,17 +68,6 @@ impl Selections {
         let records = Arc::downgrade(&copy.records);
         self.0.lock().known.insert(run.picks.clone(), records);
         copy
-    }
-
-    /// Returns whether a copy of this run is free, or within the budget.
-    fn charge(&self, run: &Run) -> bool {
-        let own = run.own_bytes();
-        if own <= FREE_COPY_BYTES {
-            return true;
-        }
-        let mut table = self.0.lock();
-        table.charged = table.charged.saturating_add(own);
-        table.charged <= run.bytes()
     }
 }
 

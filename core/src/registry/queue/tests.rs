@@ -38,7 +38,7 @@ fn long_segment(first: Revision) -> Segment {
 
 /// Queues the first three records of a segment for each watcher, and returns the runs that they hold.
 fn dispatch(segment: &Segment, queues: &[Queue]) -> Vec<Run> {
-    let mut copies = Copies::new(segment, true);
+    let mut copies = Copies::new(segment);
     let queue_run = |queue: &Queue| {
         queue.enqueue(Run::new(segment, Picking::new(0..3)), &mut copies);
         queue.state.lock().runs.back().unwrap().clone()
