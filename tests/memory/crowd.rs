@@ -76,7 +76,7 @@ fn bounded_resumed_watchers_share_one_copy() {
 }
 
 /// The bytes that are allocated while 300 watchers each hold `shared` rows of one commit, and one row of their own.
-fn held_by_different_watchers(shared: usize, start: Start) -> usize {
+fn held_by_different_watchers(shared: usize, resumes: bool) -> usize {
     const WATCHERS: usize = 300;
     let before = HEAP.allocated();
     let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
@@ -89,10 +89,7 @@ fn held_by_different_watchers(shared: usize, start: Start) -> usize {
             .unwrap()
     };
     let crowd = || Vec::from_iter((0..WATCHERS).map(watch));
-    let live = (start != Start::Resumed).then(crowd);
-    if start == Start::WithQueuedEvent {
-        publisher.publish(Change::delete("shared/first")).unwrap();
-    }
+    let live = (!resumes).then(crowd);
     let shared_keys = (0..shared).map(|nth| format!("shared/{nth}"));
     let keys = shared_keys.chain((0..CHANGES / 3).map(|nth| format!("own/{nth}")));
     let changes = keys.map(|key| Change::put(key, vec![0; 400]));
@@ -101,30 +98,43 @@ fn held_by_different_watchers(shared: usize, start: Start) -> usize {
     let mut crowd: Vec<Watcher> = live.unwrap_or_else(crowd);
     for watcher in &mut crowd {
         watcher.try_recv().unwrap();
-        watcher.try_recv().unwrap();
     }
     HEAP.allocated().saturating_sub(before)
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Start {
-    Live,
-    WithQueuedEvent,
-    Resumed,
 }
 
 #[test]
 fn bounded_different_watchers_do_not_multiply_a_commit() {
     let _alone = ALONE.lock();
-    for start in [Start::Live, Start::WithQueuedEvent, Start::Resumed] {
-        let commit = held_by_different_watchers(1, start);
-        for shared in [30, 200, 1_000] {
-            let held = held_by_different_watchers(shared, start);
-            assert!(
-                held < 3 * commit,
-                "{start:?}, {shared}: {held} and {commit} bytes"
-            );
+    for resumes in [false, true] {
+        let commit = held_by_different_watchers(1, resumes);
+        for shared in [300, 1_000] {
+            let held = held_by_different_watchers(shared, resumes);
+            assert!(held < 3 * commit, "{shared}: {held} and {commit} bytes");
         }
+    }
+}
+
+/// Neither commit fits into the history, so a watcher that overflowed would get a lag.
+#[test]
+fn reliable_short_runs_of_large_commits_fit() {
+    let _alone = ALONE.lock();
+    let (mut publisher, hub, _dispatcher) = Builder::new().history_events(8_192).build().unwrap();
+    let watch = |nth| {
+        Selector::any([
+            Selector::prefix("wanted/"),
+            Selector::exact(format!("other/{nth:08}")),
+        ])
+    };
+    let mut crowd = Vec::from_iter((100..600).map(|nth| hub.watch(watch(nth)).unwrap()));
+    for _ in 0..2 {
+        publisher
+            .publish_transaction(transaction(|nth| nth < 100))
+            .unwrap();
+    }
+    publisher.publish(Change::delete("unrelated")).unwrap();
+    publisher.flush(HANG).unwrap();
+    for watcher in &mut crowd {
+        assert_eq!(watcher.try_iter().map(Result::unwrap).count(), 202);
     }
 }
 

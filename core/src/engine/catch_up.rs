@@ -167,7 +167,10 @@ impl HistoryCursor {
         let run = if run.is_worth_sharing() {
             let selections = reading.engine.pipeline().shared_runs.selections(&run);
             let rare = self.rare.get_or_insert_default();
-            rare.selections.insert(selections).share(run, max_bytes)
+            let is_free = !reading.queue.is_overfilled_by(&run);
+            rare.selections
+                .insert(selections)
+                .share(run, max_bytes, is_free)
         } else {
             run.detach_if_sparse(max_bytes)
         };

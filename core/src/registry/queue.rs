@@ -330,19 +330,34 @@ impl Queue {
         }
     }
 
+    /// Whether this run has more events than the queue holds. A private copy of such a run is not free: each watcher of
+    /// a crowd may want slightly different records of one large transaction, and their copies would multiply its memory.
+    ///
+    /// A shorter run always gets its copy. Otherwise the queue would be charged for the whole segment, and would refuse
+    /// later events that fit.
+    #[inline(always)]
+    pub(crate) fn is_overfilled_by(&self, run: &Run) -> bool {
+        run.len() > self.capacity as usize
+    }
+
     /// Queues a run that fits.
     #[inline(always)]
     fn push_run(&self, state: &mut State, mut run: Run, copies: &mut Copies) {
         let held = state.bytes.saturating_add(run.bytes());
+        let free_bytes = if self.is_overfilled_by(&run) {
+            0
+        } else {
+            self.capacity_bytes
+        };
         if held > self.capacity_bytes {
             // An empty queue accepts one revision of any size, so the run may far exceed `capacity_bytes`.
             run = if state.runs.is_empty() {
-                copies.detach_unless_dense(run, self.capacity_bytes)
+                copies.detach_unless_dense(run, free_bytes)
             } else {
                 copies.detach(run)
             };
         } else if held > self.capacity_bytes / SHARED_FRACTION {
-            run = copies.detach_if_sparse(run, self.capacity_bytes);
+            run = copies.detach_if_sparse(run, free_bytes);
         }
         state.events += run.len() as u32;
         state.bytes += run.bytes();
