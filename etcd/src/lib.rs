@@ -7,6 +7,9 @@
 //! | follow an etcd cluster with many watchers | feature `source`: `source::EtcdSource` |
 //! | put a watch proxy in front of a cluster | feature `proxy`: `proxy::EtcdProxy` |
 //!
+//! Build the hub with `Builder::start_revision`, so that its revisions do not start over at a restart. Pass the store's last commit, or
+//! `clock_revision()` if the store keeps no revision.
+//!
 //! `Etcd::serve` runs the gRPC services on an address, and `Etcd::serve_on` adds TLS and a stop signal. They also run in your own [`tonic`] server, with its TLS, its interceptors and its other services:
 //!
 #![cfg_attr(feature = "server", doc = "```no_run")]
@@ -93,6 +96,8 @@
 #![forbid(unsafe_code)]
 
 #[cfg(feature = "server")]
+mod clock;
+#[cfg(feature = "server")]
 mod error;
 #[cfg(feature = "gateway")]
 pub mod gateway;
@@ -130,6 +135,8 @@ mod system;
 mod transaction;
 pub mod wire;
 
+#[cfg(feature = "server")]
+pub use clock::clock_revision;
 #[cfg(feature = "server")]
 pub use error::{RequestError, StoreError};
 #[cfg(feature = "server")]

@@ -111,7 +111,7 @@ pub(crate) const PACKAGES: &[(&str, Layers)] = &[
             "services source",
             "store",
             "rules",
-            "error header identity keys leases limits random record refusal refusal_log system transaction wire",
+            "clock error header identity keys leases limits random record refusal refusal_log system transaction wire",
         ],
     ),
     (

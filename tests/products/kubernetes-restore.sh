@@ -1,4 +1,4 @@
-# The same API server keeps running while a backup is restored, which raises the revision to 16 digits.
+# The same API server keeps running while a backup is restored, which raises the revision to 14 digits.
 . "$here/kubernetes.sh"
 
 # Version 0 reads the API server's cache, which only its watch keeps current.
@@ -23,7 +23,7 @@ try() {
   eventually has_cached saved
   eventually kubectl create configmap new
   eventually has_cached "new saved"
-  [ "$(kubectl get configmap new -o 'jsonpath={.metadata.resourceVersion}')" -gt $((10 ** 15)) ]
+  [ "$(kubectl get configmap new -o 'jsonpath={.metadata.resourceVersion}')" -gt $((10 ** 13)) ]
   # An update compares the object's revision: one from the backup, and one of the new size.
   kubectl label configmap saved new restored=yes >"$work/last"
 

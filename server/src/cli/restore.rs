@@ -18,8 +18,8 @@ pub(crate) struct RestoreArgs {
     /// Restore the snapshot although its hash is wrong, or etcd's WAL has later writes. Its pages are checked all the same
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true")]
     skip_hash_check: bool,
-    /// Continue this many revisions after the snapshot's last one. Default: continue at the clock's microseconds
-    /// since 1970. Both compact the history, so that clients list their keys again. 0 keeps the revision and the
+    /// Continue this many revisions after the snapshot's last one. Default: continue at the time since 1970,
+    /// in units of 32 microseconds. Both compact the history, so that clients list their keys again. 0 keeps the revision and the
     /// history, which is safe only if nobody has written since the snapshot
     #[arg(long, value_name = "REVISIONS")]
     bump_revision: Option<u64>,

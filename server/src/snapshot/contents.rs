@@ -96,6 +96,16 @@ impl<'f> Contents<'f> {
         }
     }
 
+    /// The revision of the last change, or of the compaction if that is later. Reads all changes.
+    pub(crate) fn last_revision(&self) -> Result<Revision, AnyError> {
+        let mut last = self.compacted;
+        self.changes(&mut |change| {
+            last = last.max(change.revision);
+            Ok(())
+        })?;
+        Ok(last)
+    }
+
     /// Calls `visit` with every change, in the order of revisions.
     pub(crate) fn changes(
         &self,

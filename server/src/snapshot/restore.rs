@@ -3,14 +3,14 @@
 //! A store that is new needs no journal.
 
 use std::collections::HashMap;
+use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
-use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
 use kvwatch::Revision;
 use kvwatch_etcd::wire::mvccpb::KeyValue;
-use kvwatch_etcd::{KeyRange, MAX_TTL, MIN_TTL, StoreError, record};
+use kvwatch_etcd::{KeyRange, MAX_TTL, MIN_TTL, StoreError, clock_revision, record};
 use redb::backends::FileBackend;
 use redb::{ReadableTable, WriteTransaction};
 
@@ -62,9 +62,12 @@ pub(crate) fn restore(
     let input = Input::open(snapshot, options.skip_hash_check, progress).map_err(of_snapshot)?;
     let (contents, warning) = input.contents().map_err(of_snapshot)?;
     let logins = contents.logins().map_err(of_snapshot)?.warning();
+    progress.begin("reading the snapshot", Some(input.length));
+    let last = contents.last_revision().map_err(of_snapshot)?;
+    let revision = next_revision(last.max(FIRST), options.bump_revision, clock_revision())?;
     progress.begin("restoring the keys", Some(input.length));
-    let filled = fill(file, &contents, options, progress);
-    let (revision, keys) = filled.map_err(|error| match error.downcast::<FromSnapshot>() {
+    let filled = fill(file, &contents, revision, options, progress);
+    let keys = filled.map_err(|error| match error.downcast::<FromSnapshot>() {
         Ok(error) => of_snapshot(error.0),
         Err(error) => error,
     })?;
@@ -82,30 +85,49 @@ pub(crate) fn restore(
 #[error("{0}")]
 struct FromSnapshot(AnyError);
 
-/// Fills a new data file. Returns the last revision and the number of keys.
+/// Returns the revision at which the store continues after the snapshot's `last` one.
+///
+/// Clients may have seen later revisions, also from an earlier restore of the same backup. A fixed bump would reuse those,
+/// but the clock is ahead of them.
+fn next_revision(
+    last: Revision,
+    bump: Option<u64>,
+    clock: io::Result<Revision>,
+) -> Result<Revision, AnyError> {
+    if let Some(bump) = bump {
+        let bumped = last.checked_add(bump).filter(|bumped| *bumped < 1 << 62);
+        return Ok(bumped.ok_or("--bump-revision is too large")?);
+    }
+    let problem = match clock {
+        Ok(clock) if clock > last => return Ok(clock),
+        Ok(clock) => {
+            format!("the clock's revision {clock} is not above the snapshot's: check the clock")
+        }
+        Err(error) => error.to_string(),
+    };
+    Err(format!(
+        "{problem}, or pass --bump-revision N, so that {last} + N is at least the highest revision that any client has seen"
+    )
+    .into())
+}
+
+/// Fills a new data file, which continues at `revision`. Returns the number of keys.
 fn fill(
     file: FileBackend,
     contents: &Contents<'_>,
+    revision: Revision,
     options: Options,
     progress: &Progress,
-) -> Result<(Revision, u64), AnyError> {
+) -> Result<u64, AnyError> {
     let database = DataFile::open(file, false)?;
     catch(|| create_tables(&database))?;
     let transaction = database.begin_durable()?;
-    let mut revision = put_changes(&transaction, contents)?.max(FIRST);
+    put_changes(&transaction, contents)?;
     put_leases(&transaction, contents)?;
     put_system(&transaction, contents)?;
     progress.begin("counting the keys", None);
     let keys = catch(|| attach(&transaction))?;
     let mut compacted = contents.compacted;
-    revision = revision.max(compacted);
-    revision = match options.bump_revision {
-        Some(bump) => revision
-            .checked_add(bump)
-            .filter(|revision| *revision < 1 << 62)
-            .ok_or("--bump-revision is too large")?,
-        None => clock_revision().max(revision + 1),
-    };
     if !options.keeps_history {
         compacted = revision;
     }
@@ -121,24 +143,11 @@ fn fill(
     drop(state);
     progress.begin("writing the store", None);
     transaction.commit().map_err(failed)?;
-    Ok((revision, keys))
+    Ok(keys)
 }
 
-/// Returns the microseconds since 1970, as a revision that no client has seen.
-///
-/// A store commits less than one revision per microsecond, so the clock is also ahead of every store from an earlier
-/// restore. A fixed bump would reuse revisions when one backup is restored twice. The number stays below 2^53, which
-/// JavaScript reads exactly.
-fn clock_revision() -> Revision {
-    let elapsed = UNIX_EPOCH.elapsed().unwrap_or_default();
-    elapsed.as_micros() as Revision
-}
-
-/// Writes all versions, and the log. Returns the last revision.
-fn put_changes(
-    transaction: &WriteTransaction,
-    contents: &Contents<'_>,
-) -> Result<Revision, AnyError> {
+/// Writes all versions, and the log.
+fn put_changes(transaction: &WriteTransaction, contents: &Contents<'_>) -> Result<(), AnyError> {
     let mut versions = transaction.open_table(VERSIONS).map_err(failed)?;
     let mut log = transaction.open_table(LOG).map_err(failed)?;
     let mut last = 0;
@@ -171,8 +180,7 @@ fn put_changes(
         }
         Ok(())
     });
-    changes.map_err(of_snapshot)?;
-    Ok(last)
+    changes.map_err(of_snapshot)
 }
 
 /// Tells an error of the snapshot from one of the new store.
@@ -239,4 +247,23 @@ fn attach(transaction: &WriteTransaction) -> Result<u64, StoreError> {
         }
     })?;
     attached_all.map(|()| keys)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wrong_clock_needs_a_bump() {
+        let unset = || Err(io::Error::other("set the clock"));
+        for clock in [unset(), Ok(6), Ok(7)] {
+            let error = next_revision(7, None, clock).unwrap_err().to_string();
+            assert!(
+                error.contains("--bump-revision N, so that 7 + N"),
+                "{error}"
+            );
+        }
+        assert_eq!(next_revision(7, None, Ok(8)).unwrap(), 8);
+        assert_eq!(next_revision(7, Some(5), unset()).unwrap(), 12);
+    }
 }

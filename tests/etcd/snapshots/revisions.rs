@@ -3,11 +3,12 @@
 use std::io::Read;
 use std::path::PathBuf;
 use std::process::Stdio;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use kvwatch::Selector;
+use kvwatch_etcd::clock_revision;
+use kvwatch_etcd::wire::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use kvwatch_etcd::wire::etcdserverpb::{
-    LeaseGrantRequest, LeaseRevokeRequest, PutRequest, WatchCreateRequest,
+    Compare, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, TxnRequest, WatchCreateRequest,
 };
 use kvwatch_tests::etcd::{
     Client, EtcdProcess, Etcdctl, ServerProcess, patient_source, until_answered,
@@ -16,7 +17,7 @@ use kvwatch_tests::link::Link;
 use kvwatch_tests::{HANG, eventually};
 use tempfile::TempDir;
 
-use super::{SERVER, hash, keys, replace_store, restore, restore_with, text};
+use super::{SERVER, fail, hash, keys, replace_store, restore, restore_with, text};
 use crate::etcdctl::Running;
 
 fn save(address: &str, directory: &TempDir) -> PathBuf {
@@ -25,9 +26,8 @@ fn save(address: &str, directory: &TempDir) -> PathBuf {
     snapshot
 }
 
-fn microseconds() -> i64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
-    now.as_micros().try_into().unwrap()
+fn clock() -> i64 {
+    clock_revision().unwrap().cast_signed()
 }
 
 /// Returns a server's revision, and its compacted revision.
@@ -103,10 +103,10 @@ async fn keys_and_leases_keep_their_revisions() {
     }
     let saved = keys(&client, 0).await.unwrap();
 
-    let before = microseconds();
+    let before = clock();
     let server = restore(&save(original.address(), &directory));
     let (revision, compacted) = revisions(&server).await;
-    assert!((before..=microseconds()).contains(&revision), "{revision}");
+    assert!((before..=clock()).contains(&revision), "{revision}");
     assert_eq!(compacted, revision);
 
     // etcd takes the large revision over.
@@ -145,12 +145,64 @@ async fn flags_choose_the_revision_and_the_history() {
             "{flags:?}"
         );
     }
+}
 
-    // This snapshot is ahead of the clock.
-    let bump = 2 * microseconds();
-    let ahead = restore_with(&snapshot, &[&format!("--bump-revision={bump}")]);
-    let server = restore(&save(ahead.address(), &directory));
-    assert_eq!(revisions(&server).await, (bump + 3, bump + 3));
+#[tokio::test]
+async fn snapshot_ahead_of_the_clock_needs_a_bump() {
+    let directory = tempfile::tempdir().unwrap();
+    let original = ServerProcess::start(SERVER, &[]);
+    let _answer = Etcdctl::new(original.address()).run(&["put", "a", "1"]);
+    // An earlier release restored to the clock's microseconds.
+    let bump = 32 * clock();
+    let flag = format!("--bump-revision={bump}");
+    let ahead = restore_with(&save(original.address(), &directory), &[&flag]);
+    let client = Client::connect(ahead.address()).await;
+    let last = client.put("b", "2").await.unwrap();
+    let snapshot = save(ahead.address(), &directory);
+
+    let store = directory.path().join("store");
+    let error = fail(&["restore", text(&snapshot), "--data", text(&store)]);
+    let remedy = format!("--bump-revision N, so that {last} + N");
+    assert!(error.contains(&remedy), "{error}");
+    assert!(!store.exists());
+
+    let server = restore_with(&snapshot, &["--bump-revision=9"]);
+    assert_eq!(revisions(&server).await, (last + 9, last + 9));
+    let restored = keys(&Client::connect(server.address()).await, 0).await;
+    assert_eq!(restored.unwrap(), keys(&client, 0).await.unwrap());
+}
+
+/// Lua's JSON library writes numbers with 14 digits.
+#[tokio::test]
+async fn lua_client_keeps_its_revisions_exact() {
+    let rounded = |revision: i64| format!("{revision:.13e}").parse::<f64>().unwrap() as i64;
+    let directory = tempfile::tempdir().unwrap();
+    let original = ServerProcess::start(SERVER, &[]);
+    let server = restore(&save(original.address(), &directory));
+    let client = Client::connect(server.address()).await;
+    for _ in 0..100 {
+        let written = client.put("a", "1").await.unwrap();
+        let unchanged = Compare {
+            key: "a".into(),
+            target: CompareTarget::Mod.into(),
+            target_union: Some(TargetUnion::ModRevision(rounded(written))),
+            ..Compare::default()
+        };
+        let swap = TxnRequest {
+            compare: vec![unchanged],
+            ..TxnRequest::default()
+        };
+        assert!(client.kv().txn(swap).await.unwrap().get_ref().succeeded);
+        let request = WatchCreateRequest {
+            key: "a".into(),
+            start_revision: rounded(written),
+            ..WatchCreateRequest::default()
+        };
+        let mut watch = client.watch_with(request).await.unwrap();
+        assert!(watch.next().await.unwrap().created);
+        let event = watch.next().await.unwrap().events.remove(0);
+        assert_eq!(event.kv.unwrap().mod_revision, written);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -212,7 +264,7 @@ async fn source_and_proxy_follow_the_large_revisions() {
     assert_eq!(watch.next().await.unwrap().events.len(), 1);
     eventually("the mirror is current", || has_keys(["lost", "saved"]));
 
-    let before = microseconds();
+    let before = clock();
     replace_store(&mut server, &snapshot, &[]);
     let end = watch.next().await.unwrap();
     assert!(end.canceled && end.compact_revision > 0, "{end:?}");
