@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeMap, sync::Arc, sync::Mutex};
 
-use kvwatch::{Builder, Change, Publisher, Revision};
-use kvwatch_etcd::{wire::mvccpb::KeyValue, *};
+use kvwatch::{Builder, Change, EventRef, Publisher, Revision};
+use kvwatch_etcd::{wire::mvccpb::Event, wire::mvccpb::KeyValue, *};
 
 #[derive(Clone, Default)]
 struct Map {
@@ -57,15 +57,19 @@ impl Store for Shared {
         *map = next;
         Ok(answer)
     }
+
+    fn event(&self, event: EventRef<'_>) -> Event {
+        record::event(event) // `put` publishes records.
+    }
 }
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let address = std::env::args().nth(1).ok_or("usage: etcd_serve ADDRESS")?;
-    let (mut publisher, hub) = Builder::new().spawn()?;
-    publisher.publish_transaction([])?; // An empty etcd is at revision 1.
+    let revision = clock_revision()?; // A store on disk passes its last commit instead.
+    let (publisher, hub) = Builder::new().start_revision(revision).spawn()?;
     let map = Map {
-        revision: 1,
+        revision,
         ..Map::default()
     };
     let store = Arc::new(Shared(Mutex::new((map, publisher))));

@@ -4,14 +4,14 @@
 use std::error::Error;
 use std::time::Duration;
 
-use kvwatch::{Builder, Change, Hub, Publisher, RecvError, Selector, Watcher};
-use kvwatch_etcd::Etcd;
+use kvwatch::{Builder, Change, Publisher, RecvError, Selector, Watcher};
+use kvwatch_etcd::{Etcd, clock_revision};
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 /// Applies an entry every 200 ms. Its index is its revision. Every other entry changes nothing.
 async fn apply(mut publisher: Publisher) -> Result<()> {
-    for index in 1.. {
+    for index in publisher.revision() + 1.. {
         // Reserve before the commit, so that Ctrl-C cannot fall between a commit and its publish.
         let permit = publisher.reserve_async().await?;
         let change = (index % 2 == 0).then(|| Change::put("app/index", format!("{index}")));
@@ -31,17 +31,13 @@ async fn print(mut watcher: Watcher) -> Result<()> {
     }
 }
 
-async fn serve(hub: Hub, address: String) -> Result<()> {
-    hub.wait_for_async(1).await?; // Clients cannot resume a watch at revision 0.
-    Ok(Etcd::for_hub(hub).build().serve(address).await?)
-}
-
 #[tokio::main]
 async fn main() -> Result<()> {
     let address = std::env::args().nth(1).ok_or("usage: grpc ADDRESS")?;
-    let (publisher, hub) = Builder::new().spawn()?;
+    // This store keeps nothing. A real one passes the index of its last applied entry.
+    let (publisher, hub) = Builder::new().start_revision(clock_revision()?).spawn()?;
     let embedded = print(hub.watch(Selector::prefix("app/"))?);
-    let remote = serve(hub, address);
+    let remote = async { Ok(Etcd::for_hub(hub).build().serve(address).await?) };
     // Ctrl-C drops the publisher. Both watchers get the remaining events, and then end.
     let store = async {
         tokio::select! {

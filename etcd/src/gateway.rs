@@ -78,6 +78,7 @@
 //! | `Authorization` | the token of a login, with or without `Bearer` |
 //! | `Grpc-Timeout` | a deadline such as `500m` or `2S`. It cancels the call with status 504, and ends a stream with an error line. In tonic's `Server` it needs [`Etcd::layer`], and under load that server may respond first, with status 200 and no body. `axum::serve` and hyper never do |
 //! | `Grpc-Metadata-NAME` | the gRPC metadata `NAME` |
+//! | `Origin` | the request comes from a web page, and gets status 403. A middleware can [allow a page](https://github.com/kvwatch/kvwatch/blob/main/docs/etcd/grpc.md#json-and-web-pages) |
 //!
 //! Each response of a stream is one line and one HTTP chunk, as in etcd. Long lines that clients have not read yet
 //! may take a quarter of [`Limits::answer_bytes_in_total`](crate::Limits::answer_bytes_in_total) in addition.
@@ -123,6 +124,8 @@ const PREFIXES: [&str; 2] = ["/v3", "/v3beta"];
 
 /// Headers with this prefix go to the call without it.
 const METADATA: &str = "grpc-metadata-";
+
+const FROM_PAGE: &str = "kvwatch: web pages may not send requests: to allow one, remove its Origin header in a middleware";
 
 impl<S: Store> Etcd<S> {
     /// etcd's JSON API over these services: see [`gateway`](crate::gateway).
@@ -249,6 +252,10 @@ where
         method: &'static Method,
         request: Request<Body>,
     ) -> Result<Response<Body>, Status> {
+        // Any website can make its visitor's browser send a POST here. Browsers add this header to each.
+        if request.headers().contains_key(header::ORIGIN) {
+            return Err(Status::permission_denied(FROM_PAGE));
+        }
         let (mut head, body) = request.into_parts();
         let mut timer = Timer::new(match head.extensions.remove::<Deadline>() {
             Some(deadline) => Some(deadline),

@@ -16,7 +16,7 @@ use crate::error::StoreError;
 use crate::record;
 use crate::refusal::Refusal;
 use crate::rules::{Answer, Operation, Query};
-use crate::services::{Etcd, EtcdBuilder};
+use crate::services::{Etcd, EtcdBuilder, Serves};
 use crate::store::Store;
 use crate::wire::mvccpb::Event;
 
@@ -28,7 +28,12 @@ const HEALTH_KEY: &str = "health";
 /// The read-only [`Store`] behind [`Etcd::for_hub`], [`Etcd::for_mirror`] and [`Etcd::for_source`].
 ///
 /// Clients get the hub's keys, values and revisions unchanged. A hub does not track `create_revision` and `version`, so
-/// both are 0. Writes, leases and compactions fail with UNIMPLEMENTED.
+/// both are 0. Requests that compare, sort or filter keys by them fail with UNIMPLEMENTED, as do writes, leases and
+/// compactions.
+///
+/// The hub's builder must have got a [`start_revision`](kvwatch::Builder::start_revision): the store's last commit, or
+/// [the clock](crate::clock_revision). Otherwise [`Etcd::serve`] fails, and the services refuse watches. While the hub is at
+/// revision 0, new watches wait for its first revision.
 pub struct HubStore<T = Raw> {
     state: Kept<Mirror<T>>,
 }
@@ -44,19 +49,16 @@ enum Kept<M> {
 impl Etcd<HubStore> {
     /// Serves watches of any hub. Reads fail with UNIMPLEMENTED: [`for_mirror`](Etcd::for_mirror) serves them too.
     ///
-    /// Serve a new hub only once it is above revision 0. Clients cannot resume a watch at 0, because that means "from now on".
-    ///
     /// ```no_run
-    /// # async fn serve(hub: kvwatch::Hub) -> Result<(), Box<dyn std::error::Error>> {
-    /// hub.wait_for_async(1).await?;
+    /// # async fn serve(last_commit: u64) -> Result<(), Box<dyn std::error::Error>> {
+    /// let (publisher, hub) = kvwatch::Builder::new().start_revision(last_commit).spawn()?;
     /// let etcd = kvwatch_etcd::Etcd::for_hub(hub).build();
     /// etcd.serve("127.0.0.1:2379").await?;
     /// # Ok(())
     /// # }
     /// ```
     pub fn for_hub(hub: Hub) -> EtcdBuilder<HubStore> {
-        let state = Kept::Nothing;
-        Self::builder(hub, Arc::new(HubStore { state }))
+        Self::read_only(hub, Kept::Nothing, Serves::Watches)
     }
 
     /// Like [`for_mirror`](Etcd::for_mirror), but across the outages and restores of a source.
@@ -78,7 +80,7 @@ impl Etcd<HubStore> {
     pub fn for_source(mirror: SourceMirror) -> EtcdBuilder<HubStore> {
         let source = mirror.source().clone();
         let state = Kept::Source(mirror, SourceMirror::mirror);
-        let mut builder = Self::builder(source.hub(), Arc::new(HubStore { state }));
+        let mut builder = Self::read_only(source.hub(), state, Serves::Reads);
         builder.source = Some(source);
         builder
     }
@@ -97,15 +99,19 @@ impl<T: Send + Sync + 'static> Etcd<HubStore<T>> {
     ///
     /// ```no_run
     /// # async fn serve(mirror: kvwatch::mirror::Mirror) -> Result<(), Box<dyn std::error::Error>> {
-    /// mirror.wait_for_async(1).await?;
     /// let etcd = kvwatch_etcd::Etcd::for_mirror(mirror).build();
     /// etcd.serve("127.0.0.1:2379").await?;
     /// # Ok(())
     /// # }
     /// ```
     pub fn for_mirror(mirror: Mirror<T>) -> EtcdBuilder<HubStore<T>> {
-        let (hub, state) = (mirror.hub(), Kept::Mirror(mirror));
-        Self::builder(hub, Arc::new(HubStore { state }))
+        Self::read_only(mirror.hub(), Kept::Mirror(mirror), Serves::Reads)
+    }
+
+    fn read_only(hub: Hub, state: Kept<Mirror<T>>, serves: Serves) -> EtcdBuilder<HubStore<T>> {
+        let mut builder = Self::builder(hub, Arc::new(HubStore { state }));
+        builder.serves = serves;
+        builder
     }
 }
 

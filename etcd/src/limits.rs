@@ -17,6 +17,7 @@ pub(crate) const KEYS_ALWAYS_TAKEN: usize = 1024;
 /// # use kvwatch_etcd::{Answer, Operation, Query, Store, StoreError};
 /// # struct NoStore;
 /// # impl Store for NoStore {
+/// #     fn event(&self, event: kvwatch::EventRef<'_>) -> kvwatch_etcd::wire::mvccpb::Event { kvwatch_etcd::record::event(event) }
 /// #     async fn read(&self, _: Query) -> Result<Answer, StoreError> {
 /// #         Err(StoreError::Unsupported)
 /// #     }

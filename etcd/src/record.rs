@@ -4,11 +4,8 @@
 //!   value │ create_revision │ mod_revision │ version │ lease      the last four are 8 bytes each
 //! ```
 //!
-//! # Stores of plain values
-//!
-//! [`event`] takes a value for a record only if its last 32 bytes are plausible as these numbers. Text never is,
-//! with or without zeros as padding. Binary values can be, such as four small integers. A store of such values
-//! overrides `Store::event` with [`plain_event`].
+//! Nothing marks a value as a record, so a store says in `Store::event` which form it publishes: [`event`] reads records,
+//! and [`plain_event`] passes values on whole.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kvwatch::{EventRef, PrevValue, Revision};
@@ -19,11 +16,8 @@ use crate::wire::mvccpb::{Event, KeyValue, event::EventType};
 /// The bytes of a record after its value.
 const TRAILER: usize = 4 * 8;
 
-/// Stands for `create_revision` in a record without revisions, which would look like zeros of padding.
+/// Stands for a `create_revision` of 0 in stored records of earlier releases, if `mod_revision` is 0 too.
 const NO_REVISIONS: i64 = i64::from_le_bytes(*b"kvwatch\xff");
-
-/// Eight bytes of text are above this.
-const MAX_VERSION: i64 = 1 << 48;
 
 /// Encodes a [`KeyValue`], apart from its key, as the value of a [`Change`](kvwatch::Change).
 ///
@@ -49,11 +43,7 @@ const MAX_VERSION: i64 = 1 << 48;
 pub fn encode(kv: &KeyValue) -> Bytes {
     let mut record = BytesMut::with_capacity(kv.value.len() + TRAILER);
     record.put_slice(&kv.value);
-    let created = match (kv.create_revision, kv.mod_revision) {
-        (0, 0) => NO_REVISIONS,
-        (created, _) => created,
-    };
-    for number in [created, kv.mod_revision, kv.version, kv.lease] {
+    for number in [kv.create_revision, kv.mod_revision, kv.version, kv.lease] {
         record.put_i64_le(number);
     }
     record.freeze()
@@ -106,17 +96,8 @@ fn without_mark(mut numbers: [i64; 4]) -> [i64; 4] {
     numbers
 }
 
-/// Whether a record in an event of this revision can have these numbers. Its own revision is lower in a
-/// previous value and in the difference of a resync. It is one higher if the hub starts at 0, and the store at 1.
-fn is_plausible([created, modified, version, _]: [i64; 4], revision: i64) -> bool {
-    (created, modified) == (NO_REVISIONS, 0)
-        || (1..=revision.saturating_add(1)).contains(&modified)
-            && (0..=modified).contains(&created)
-            && (0..=MAX_VERSION).contains(&version)
-}
-
-/// Converts the event of a record to etcd's event, for `Store::event`. A value that is
-/// [not a record](self#stores-of-plain-values) is passed on as [`plain_event`] does it.
+/// Converts the event of a store that publishes records to etcd's event, for `Store::event`. The last 32 bytes of each
+/// value become its numbers, so a store of other values needs [`plain_event`].
 ///
 /// ```
 /// use kvwatch::{Builder, Change};
@@ -134,7 +115,7 @@ fn is_plausible([created, modified, version, _]: [i64; 4], revision: i64) -> boo
 /// ```
 #[must_use]
 pub fn event(event: EventRef<'_>) -> Event {
-    convert(event, has_records(event))
+    convert(event, true)
 }
 
 /// Converts the event of a store that publishes plain values to etcd's event, for `Store::event`. The value is
@@ -155,15 +136,6 @@ pub fn event(event: EventRef<'_>) -> Event {
 #[must_use]
 pub fn plain_event(event: EventRef<'_>) -> Event {
     convert(event, false)
-}
-
-/// Whether the value of an event is a record, or for a delete its previous value.
-fn has_records(event: EventRef<'_>) -> bool {
-    let value: &[u8] = match (event.value(), event.prev_value()) {
-        (Some(value), _) | (None, PrevValue::Value(value)) => value,
-        (None, _) => return false,
-    };
-    split(value).is_some_and(|(_, numbers)| is_plausible(numbers, event.revision().cast_signed()))
 }
 
 fn convert(event: EventRef<'_>, has_records: bool) -> Event {
@@ -188,7 +160,7 @@ fn convert(event: EventRef<'_>, has_records: bool) -> Event {
 /// Appends the result of [`event`] to `bytes`, encoded as protobuf, for `Store::encode_event`.
 /// Allocates only to grow `bytes`.
 pub fn encode_event(event: EventRef<'_>, bytes: &mut Vec<u8>) {
-    let (key, has_records) = (event.key(), has_records(event));
+    let key = event.key();
     let value: &[u8] = match event.value() {
         Some(value) => value,
         None => {
@@ -196,9 +168,9 @@ pub fn encode_event(event: EventRef<'_>, bytes: &mut Vec<u8>) {
             &[]
         }
     };
-    Fields::of(key, value, has_records, event.revision()).encode(2, bytes);
+    Fields::of(key, value, true, event.revision()).encode(2, bytes);
     if let PrevValue::Value(value) = event.prev_value() {
-        Fields::of(key, value, has_records, 0).encode(3, bytes);
+        Fields::of(key, value, true, 0).encode(3, bytes);
     }
 }
 
@@ -211,7 +183,7 @@ struct Fields<'e> {
 }
 
 impl<'e> Fields<'e> {
-    /// Reads a record, or else a plain value that was written at `revision`.
+    /// Reads a record, or else a plain value that was written at `revision`. The empty value of a delete is plain.
     fn of(key: &'e [u8], value: &'e [u8], is_record: bool, revision: Revision) -> Self {
         let (value, numbers) = match split(value) {
             Some((value, numbers)) if is_record => (value, without_mark(numbers)),
@@ -308,44 +280,41 @@ mod tests {
     }
 
     /// Converts a put of this value at revision 9, over the same previous value.
-    fn converted(value: Bytes) -> Event {
+    fn converted(value: Bytes, convert: fn(EventRef<'_>) -> Event) -> Event {
         let (mut publisher, hub) = Builder::new().start_revision(8).spawn().unwrap();
         let options = WatchOptions::new().prev_value(true);
         let mut watcher = hub.watch_with("k", options).unwrap();
         let change = Change::put("k", value.clone()).with_prev_value(PrevValue::Value(value));
         publisher.publish(change).unwrap();
-        event(watcher.recv().unwrap().as_ref())
+        convert(watcher.recv().unwrap().as_ref())
     }
 
     #[test]
     fn plain_values_keep_their_bytes_and_revision() {
-        let text = "postgres://db.internal:5432/orders?ssl=true&application_name=kvwatch";
-        for length in 0..=text.len() {
-            for padding in 0..40 {
-                let value = [&text.as_bytes()[..length], &vec![0; padding]].concat();
-                let event = converted(value.clone().into());
-                let (kv, prev) = (event.kv.unwrap(), event.prev_kv.unwrap());
-                assert_eq!((kv.value.to_vec(), kv.mod_revision), (value.clone(), 9));
-                assert_eq!(prev.value, value);
-            }
+        for value in ["text".into(), record(b"looks like a record", [1; 4])] {
+            let event = converted(value.clone(), plain_event);
+            let (kv, prev) = (event.kv.unwrap(), event.prev_kv.unwrap());
+            assert_eq!((&kv.value, kv.mod_revision), (&value, 9));
+            assert_eq!(prev.value, value);
         }
-    }
-
-    #[test]
-    fn numbers_beyond_the_revision_are_no_record() {
-        let value = record(b"", [500, 900, 7, 0]);
-        assert_eq!(converted(value.clone()).kv.unwrap().value, value);
     }
 
     #[test]
     fn records_keep_their_numbers() {
-        let cases = [[2, 9, 3, 7], [2, 5, 3, -1], [10, 10, 1, 0], [0, 9, 0, 0]];
+        let cases = [[2, 9, 3, 7], [2, 5, 3, -1], [500, 900, 7, 0], [0, 9, 0, 0]];
         for numbers in cases.into_iter().chain([[0; 4], [0, 0, 4, 7]]) {
-            let kv = converted(record(b"v", numbers)).kv.unwrap();
+            let kv = converted(record(b"v", numbers), event).kv.unwrap();
             let found = [kv.create_revision, kv.mod_revision, kv.version, kv.lease];
             assert_eq!((&kv.value[..], found), (&b"v"[..], numbers));
             assert_eq!(decode("k".into(), record(b"v", numbers)), Some(kv));
         }
+    }
+
+    #[test]
+    fn reads_the_mark_of_earlier_releases() {
+        let stored = [&b"vkvwatch\xff"[..], &[0; 24]].concat();
+        let kv = decode("k".into(), stored.into()).unwrap();
+        assert_eq!((&kv.value[..], kv.create_revision), (&b"v"[..], 0));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The requests that a read-only store over a hub refuses.
+//! The refusals that follow from how a server is set up, and that etcd does not have.
 
 use tonic::{Code, Status};
 
@@ -21,6 +21,25 @@ pub(crate) enum Refusal {
     Behind,
     #[error("kvwatch: the server does not follow its store at the moment: try again")]
     NotLive,
+    #[error(
+        "kvwatch: this hub's revisions start over at each restart, so clients would miss changes. Add \
+         `.start_revision(last_commit)` to its builder, or `.start_revision(kvwatch_etcd::clock_revision()?)` if the \
+         store keeps no revision. SQLite's read-only source always starts over: use `Watched` instead"
+    )]
+    StartsOver,
+    #[error(
+        "kvwatch: clients cannot resume a watch at revision 0: call `publisher.publish_transaction([])` in a new \
+         store, and count it as revision 1"
+    )]
+    AtRevisionZero,
+    #[error(
+        "kvwatch: this node of a cluster may have old values: give its server a read_barrier, or ask for a serializable read"
+    )]
+    NoBarrier,
+    #[error(
+        "kvwatch: this server does not track create_revision and version: compare, sort or filter by mod_revision"
+    )]
+    Untracked,
     /// Clients compare this message with etcd's.
     #[error("etcdserver: mvcc: required revision has been compacted")]
     Compacted,
@@ -32,8 +51,9 @@ pub(crate) enum Refusal {
 impl From<Refusal> for Status {
     fn from(refusal: Refusal) -> Self {
         let code = match refusal {
-            Refusal::ReadOnly | Refusal::NoMirror => Code::Unimplemented,
-            Refusal::NotMirrored => Code::FailedPrecondition,
+            Refusal::ReadOnly | Refusal::NoMirror | Refusal::Untracked => Code::Unimplemented,
+            Refusal::NotMirrored | Refusal::NoBarrier => Code::FailedPrecondition,
+            Refusal::StartsOver | Refusal::AtRevisionZero => Code::FailedPrecondition,
             Refusal::Behind | Refusal::NotLive => Code::Unavailable,
             Refusal::Compacted => Code::OutOfRange,
             Refusal::HealthProbe => Code::PermissionDenied,

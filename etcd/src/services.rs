@@ -9,7 +9,7 @@
 //!     kv, lease, maintenance, cluster, auth, watch
 //!       member_urls  what clients are told of the server's addresses
 //!       etcd         Etcd: a store and what all services share
-//!       barrier      the wait before a linearizable read
+//!       barrier      the wait before a linearizable read, and before a node serves
 //!       leader       whether the node has one
 //!       stop         the signal that ends one server's streams
 //!       followed     the histories of a source, one after the other
@@ -67,6 +67,7 @@ pub use self::builder::EtcdBuilder;
 #[cfg(feature = "proxy")]
 pub(crate) use self::context::{Bounds, History};
 pub use self::etcd::Etcd;
+pub(crate) use self::etcd::Serves;
 #[cfg(feature = "proxy")]
 pub(crate) use self::followed::{Followed, until_leaderless};
 pub use self::http2::serve_http2;

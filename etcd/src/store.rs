@@ -20,7 +20,6 @@ use prost::Message;
 
 use crate::error::StoreError;
 use crate::leases::Leases;
-use crate::record;
 use crate::rules::{Answer, Operation, Query};
 use crate::system::SystemRecords;
 use crate::wire::mvccpb::Event;
@@ -45,8 +44,8 @@ use crate::wire::mvccpb::Event;
 /// # use kvwatch::{Builder, Change, Revision};
 /// # use kvwatch_etcd::{KeyRange, ReadTransaction, Visitor, WriteTransaction, record};
 /// # use kvwatch_etcd::wire::{etcdserverpb::PutRequest, mvccpb::KeyValue};
-/// use kvwatch::Publisher;
-/// use kvwatch_etcd::{Answer, Operation, Query, Store, StoreError};
+/// use kvwatch::{EventRef, Publisher};
+/// use kvwatch_etcd::{Answer, Operation, Query, Store, StoreError, wire::mvccpb::Event};
 ///
 /// # #[derive(Clone, Default)]
 /// # struct Map {
@@ -96,6 +95,10 @@ use crate::wire::mvccpb::Event;
 ///         *map = next;
 ///         Ok(answer)
 ///     }
+///
+///     fn event(&self, event: EventRef<'_>) -> Event {
+///         record::event(event)
+///     }
 /// }
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -134,8 +137,10 @@ pub trait Store: Send + Sync + 'static {
     /// previous value.
     ///
     /// May be called for each event and each watch that receives the event, so it should not read the store.
-    /// Default: [`record::event`], which reads records and passes text on. A store of plain binary values calls
-    /// [`record::plain_event`] here.
+    ///
+    /// Call [`record::event`](crate::record::event) here if the store publishes [records](crate::record), and
+    /// [`record::plain_event`](crate::record::plain_event) if it publishes plain values. A store with a form of its own
+    /// decodes it:
     ///
     /// ```
     /// use bytes::Bytes;
@@ -186,9 +191,7 @@ pub trait Store: Send + Sync + 'static {
     /// # assert_eq!(Protobuf.event(watcher.recv()?.as_ref()).kv.unwrap().mod_revision, 1);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    fn event(&self, event: EventRef<'_>) -> Event {
-        record::event(event)
-    }
+    fn event(&self, event: EventRef<'_>) -> Event;
 
     /// Appends the result of [`event`](Self::event) to `bytes`, encoded as protobuf.
     ///

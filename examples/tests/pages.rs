@@ -127,9 +127,11 @@ fn metrics_are_printed_for_prometheus() {
 /// The programs that go on until they are killed.
 #[cfg(all(feature = "etcd", feature = "web"))]
 mod servers {
-    use std::io::{BufRead, BufReader, Write};
+    use std::io::{self, BufRead, BufReader, Write};
     use std::net::{TcpListener, TcpStream};
     use std::process::{Child, Command, Stdio};
+    use std::thread;
+    use std::time::{Duration, Instant};
 
     use crate::program;
 
@@ -186,50 +188,98 @@ mod servers {
         format!("127.0.0.1:{}", ports.find(is_free).unwrap())
     }
 
+    fn etcdctl(address: &str, arguments: &[&str]) -> Command {
+        let mut command = Command::new("etcdctl");
+        command.env("ETCDCTL_API", "3");
+        // The server may still be starting.
+        let patient = ["--dial-timeout=60s", "--command-timeout=60s"];
+        command.args(["--endpoints", address]).args(patient);
+        command.args(arguments);
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+    }
+
+    fn output(mut command: Command) -> String {
+        let done = command.output().unwrap();
+        String::from_utf8(done.stdout).unwrap() + &String::from_utf8(done.stderr).unwrap()
+    }
+
+    fn lines(program: &mut Server, count: usize) -> Vec<String> {
+        let lines = BufReader::new(program.0.stdout.as_mut().unwrap()).lines();
+        lines.take(count).map(Result::unwrap).collect()
+    }
+
+    /// Restarts an example three times, each time under a watch that has got an event. `write` causes an event.
+    fn assert_restarts_end_watches(example: &str, address: &str, write: impl Fn()) {
+        let mut server = Server::start(example, address);
+        for _ in 0..3 {
+            let mut watch = etcdctl(address, &["watch", "--prefix", "app/"]);
+            let mut watch = Server(watch.spawn().unwrap());
+            let stdout = BufReader::new(watch.0.stdout.take().unwrap());
+            let (sender, printed) = flume::unbounded();
+            thread::spawn(move || stdout.lines().try_for_each(|line| sender.send(line)));
+            until("the watch gets an event", || {
+                write();
+                !printed.is_empty()
+            });
+            drop(server);
+            // A process that another test starts may hold the listener for a moment.
+            until("the port is free", || TcpStream::connect(address).is_err());
+            server = Server::start(example, address);
+            until("the watch ends", || watch.0.try_wait().unwrap().is_some());
+            let error = io::read_to_string(watch.0.stderr.take().unwrap()).unwrap();
+            assert!(error.contains("has been compacted"), "{error}");
+        }
+    }
+
+    fn until(what: &str, mut condition: impl FnMut() -> bool) {
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while !condition() {
+            assert!(Instant::now() < deadline, "never happened: {what}");
+            thread::sleep(Duration::from_millis(10));
+        }
+    }
+
     #[test]
     fn task_and_etcdctl_watch_one_apply_loop() {
         let address = free_address(25_000);
         let mut server = Server::start("grpc", &address);
-        let mut command = Command::new("etcdctl");
-        command.env("ETCDCTL_API", "3").stdout(Stdio::piped());
-        command.args([
-            "--endpoints",
-            &address,
-            "watch",
-            "--prefix",
-            "app/",
-            "--rev=1",
-        ]);
-        let mut etcdctl = Server(command.spawn().unwrap());
-        let lines = |program: &mut Server, count| {
-            let lines = BufReader::new(program.0.stdout.as_mut().unwrap()).lines();
-            Vec::from_iter(lines.take(count).map(Result::unwrap)).join(" ")
-        };
-        assert_eq!(lines(&mut etcdctl, 6), "PUT app/index 2 PUT app/index 4");
+        let printed = lines(&mut server, 1).remove(0);
+        let first: u64 = printed.split([' ', ',']).nth(3).unwrap().parse().unwrap();
+        let expected =
+            format!(r#"Put {{ revision: {first}, key: "app/index", value: "{first}" }}"#);
+        assert_eq!(printed, expected);
+        let mut watch = etcdctl(&address, &["watch", "app/index", &format!("--rev={first}")]);
+        let watched = lines(&mut Server(watch.spawn().unwrap()), 6).join(" ");
+        let second = first + 2;
         assert_eq!(
-            lines(&mut server, 1),
-            r#"Put { revision: 2, key: "app/index", value: "2" }"#
+            watched,
+            format!("PUT app/index {first} PUT app/index {second}")
         );
+    }
+
+    #[test]
+    fn restarts_of_the_apply_loop_end_watches() {
+        assert_restarts_end_watches("grpc", &free_address(10_000), || {});
     }
 
     #[test]
     fn map_is_served_to_the_clients_of_etcd() {
         let address = free_address(20_000);
         let _server = Server::start("etcd_serve", &address);
-        let etcdctl = |arguments: &[&str]| {
-            let mut command = Command::new("etcdctl");
-            let command = command.env("ETCDCTL_API", "3");
-            // The server may still be starting.
-            let patient = "--command-timeout=60s";
-            let command = command.args(["--endpoints", &address, patient]);
-            let done = command.args(arguments).output().unwrap();
-            String::from_utf8(done.stdout).unwrap() + &String::from_utf8(done.stderr).unwrap()
-        };
+        let etcdctl = |arguments: &[&str]| output(etcdctl(&address, arguments));
         assert_eq!(etcdctl(&["put", "app/port", "80"]), "OK\n");
         assert_eq!(etcdctl(&["put", "app/host", "a"]), "OK\n");
         assert_eq!(etcdctl(&["del", "app/port"]), "1\n");
         assert_eq!(etcdctl(&["get", "--prefix", "app/"]), "app/host\na\n");
         assert!(etcdctl(&["get", "--rev", "2", "app/host"]).contains("compacted"));
+    }
+
+    #[test]
+    fn restarts_of_the_map_end_watches() {
+        let address = free_address(15_000);
+        let write = || assert_eq!(output(etcdctl(&address, &["put", "app/a", "1"])), "OK\n");
+        assert_restarts_end_watches("etcd_serve", &address, write);
     }
 }
 

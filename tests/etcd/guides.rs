@@ -2,7 +2,6 @@
 #![expect(dead_code, reason = "the engine's tests use the rest of the adapter")]
 
 use kvwatch_tests::etcd::{Certificates, Etcdctl, free_port};
-use kvwatch_tests::eventually;
 use tokio::runtime::Runtime;
 
 use crate::etcdctl::Running;
@@ -22,46 +21,105 @@ fn guide_shows_these_snippets() {
     let serve = include_str!("../support/snippets/serve.rs");
     assert!(guide.contains(serve) && include_str!("../../README.md").contains(serve));
     assert!(guide.contains(include_str!("../support/snippets/serve_with_tls.rs")));
+    assert!(guide.contains(include_str!("../support/snippets/allow_page.rs")));
     let reference = include_str!("../../docs/etcd/reference/api.md");
     assert!(reference.contains(include_str!("../support/snippets/cluster_key.rs")));
 }
 
 mod plain {
-    use futures::FutureExt;
+    use std::io::{BufRead, BufReader};
+    use std::net::TcpStream;
+    use std::process::{Child, Stdio};
+    use std::time::Duration;
 
-    use super::{Etcdctl, Running, Runtime, Watches, apply, eventually, free_port};
+    use kvwatch::Change;
+    use kvwatch_tests::eventually;
+
+    use super::{Etcdctl, Runtime, free_port};
 
     include!("../support/snippets/serve.rs");
 
-    #[test]
-    fn early_client_misses_nothing_across_a_reconnect() {
-        let runtime = Runtime::new().unwrap();
-        let _entered = runtime.enter();
-        let (mut watches, hub) = Watches::start(Some(7), 0).unwrap();
-        let address: &str = format!("127.0.0.1:{}", free_port()).leak();
-        let mut serving = Box::pin(serve(hub.clone(), address));
-        assert!((&mut serving).now_or_never().is_none());
-        std::net::TcpStream::connect(address).expect_err("it serves revision 0");
-        let serving = runtime.spawn(serving);
-        let mut client = Running::start(&Etcdctl::new(address), &["watch", "app/index"]);
-        runtime
-            .block_on(watches.apply(async { Ok(vec![(1, Vec::new())]) }))
-            .unwrap();
-        eventually("the client watches", || hub.watchers().len() == 1);
-        // The confirmation of the watch must leave before the link is lost.
-        _ = Etcdctl::new(address).run(&["endpoint", "health"]);
+    /// Killed when it is dropped.
+    struct Watch(Child);
 
-        serving.abort();
-        runtime.block_on(serving).unwrap_err();
-        runtime.block_on(hub.unwatched());
-        apply(&runtime, &mut watches, 2);
-        apply(&runtime, &mut watches, 3);
+    impl Drop for Watch {
+        fn drop(&mut self) {
+            drop((self.0.kill(), self.0.wait()));
+        }
+    }
+
+    /// Runs the program, whose store writes all the time, until the result is dropped.
+    fn start(address: &'static str) -> (Runtime, flume::Sender<()>) {
         // A process that another test starts keeps the old listener until its `exec`, and `serve` would fail to bind.
-        eventually("the port is free", || {
-            std::net::TcpStream::connect(address).is_err()
-        });
-        runtime.spawn(serve(hub, address));
-        assert_eq!(client.lines(6).join(" "), "PUT app/index 2 PUT app/index 3");
+        eventually("the port is free", || TcpStream::connect(address).is_err());
+        let (running, stopped) = flume::bounded::<()>(0);
+        let runtime = Runtime::new().unwrap();
+        runtime.spawn(serve(address, move |mut publisher| {
+            while !stopped.is_disconnected() {
+                publisher.publish(Change::put("app/port", "80")).unwrap();
+                thread::sleep(Duration::from_millis(10));
+            }
+        }));
+        (runtime, running)
+    }
+
+    #[test]
+    fn each_restart_ends_a_running_watch() {
+        let address: &str = format!("127.0.0.1:{}", free_port()).leak();
+        let mut program = start(address);
+        for _ in 0..3 {
+            let mut command = Etcdctl::new(address).command(&["watch", "--prefix", "app/"]);
+            let command = command.stdout(Stdio::piped()).stderr(Stdio::piped());
+            let mut watch = Watch(command.spawn().unwrap());
+            let mut lines = BufReader::new(watch.0.stdout.take().unwrap()).lines();
+            assert_eq!(lines.next().unwrap().unwrap(), "PUT");
+            drop(program);
+            program = start(address);
+            eventually("the watch ends", || watch.0.try_wait().unwrap().is_some());
+            let error = std::io::read_to_string(watch.0.stderr.take().unwrap()).unwrap();
+            assert!(error.contains("has been compacted"), "{error}");
+        }
+    }
+}
+
+#[cfg(feature = "sources")]
+mod for_page {
+    use axum::body::Body;
+    use kvwatch_etcd::gateway;
+    use tonic::service::Routes;
+    use tower::ServiceExt as _;
+
+    use super::Watches;
+
+    include!("../support/snippets/allow_page.rs");
+
+    /// The status of a response, and whether the page may read it.
+    async fn post(router: &Router, origin: Option<&str>) -> (u16, bool) {
+        let mut request = http::Request::post("/v3/maintenance/status");
+        if let Some(origin) = origin {
+            request = request.header(ORIGIN, origin);
+        }
+        let request = request.body(Body::empty()).unwrap();
+        let response = router.clone().oneshot(request).await.unwrap();
+        let may_read = response.headers().contains_key(ACCESS_CONTROL_ALLOW_ORIGIN);
+        (response.status().as_u16(), may_read)
+    }
+
+    #[tokio::test]
+    async fn gateway_serves_only_the_allowed_page() {
+        let (_watches, hub) = Watches::start(Some(7), 1).unwrap();
+        let etcd = Etcd::for_hub(hub).build();
+        let chosen = gateway::routes(Routes::new(etcd.maintenance()), &etcd.layer());
+        let allowing = gateway_for_page(&etcd);
+        for router in [&etcd.gateway(), &chosen, &allowing] {
+            assert_eq!(post(router, None).await, (200, false));
+            for origin in ["https://other.example", "null"] {
+                assert_eq!(post(router, Some(origin)).await, (403, false));
+            }
+        }
+        let page = Some("https://app.example");
+        assert_eq!(post(&etcd.gateway(), page).await, (403, false));
+        assert_eq!(post(&allowing, page).await, (200, true));
     }
 }
 

@@ -127,6 +127,10 @@ impl kvwatch_etcd::Store for Sizeless {
     async fn write(&self, operation: Operation) -> Result<Answer, StoreError> {
         self.0.write(operation).await
     }
+
+    fn event(&self, event: kvwatch::EventRef<'_>) -> kvwatch_etcd::wire::mvccpb::Event {
+        kvwatch_etcd::record::event(event)
+    }
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use std::time::Duration;
 use kvwatch::mirror::{Mirror, MirrorOptions, Snapshot, SnapshotRequest};
 use kvwatch::source::{Sink, Update};
 use kvwatch::{Builder, Change, Publisher, Selector};
-use kvwatch_etcd::wire::etcdserverpb::WatchCreateRequest;
+use kvwatch_etcd::wire::etcdserverpb::{RangeRequest, WatchCreateRequest, kv_server::Kv};
 use kvwatch_etcd::{Etcd, EtcdBuilder, HubStore};
 use kvwatch_tests::etcd::{Client, Etcdctl};
 use kvwatch_tests::{eventually, in_time};
@@ -158,6 +158,36 @@ fn reads_ranges_with_limits_and_orders() {
 }
 
 #[test]
+fn refuses_to_use_numbers_that_it_lacks() {
+    const REASON: &str = "does not track create_revision and version";
+    in_time(|| {
+        let app = Mirrored::start();
+        for order in ["--sort-by=CREATE", "--sort-by=VERSION"] {
+            let get = ["get", "app/", "--prefix", order];
+            assert_has(&app.etcdctl.fail(&get), REASON);
+        }
+        let txn = |condition| app.etcdctl.feed(&["txn"], &format!("{condition}\n\n\n\n"));
+        // A refused transaction prints neither SUCCESS nor FAILURE.
+        assert_eq!(txn(r#"create("app/a") = "0""#), "");
+        assert_eq!(txn(r#"version("app/a") > "0""#), "");
+        assert_eq!(txn(r#"mod("app/a") > "0""#), "SUCCESS\n");
+        assert_eq!(txn(r#"create("app/absent") = "0""#), "SUCCESS\n");
+
+        let etcd = Etcd::for_mirror(app.mirror.clone()).build();
+        for (min_create_revision, max_create_revision) in [(1, 0), (0, 1)] {
+            let filtered = tonic::Request::new(RangeRequest {
+                key: "app/a".into(),
+                min_create_revision,
+                max_create_revision,
+                ..RangeRequest::default()
+            });
+            let refusal = Runtime::new().unwrap().block_on(etcd.range(filtered));
+            assert_has(refusal.unwrap_err().message(), REASON);
+        }
+    });
+}
+
+#[test]
 fn reads_the_past_states_that_are_kept() {
     in_time(|| {
         let mut app = Mirrored::start();
@@ -220,7 +250,7 @@ fn never_answers_from_a_stale_mirror() {
 fn cancels_a_watch_of_unfollowed_keys() {
     in_time(|| {
         let builder = Builder::new().followed_keys(Selector::prefix("app/"));
-        let (_publisher, hub) = builder.spawn().unwrap();
+        let (_publisher, hub) = builder.start_revision(1).spawn().unwrap();
         let (_runtime, etcdctl) = serve(Etcd::for_hub(hub));
         assert_has(&etcdctl.fail(&["watch", "other"]), "does not follow");
     });
@@ -229,7 +259,7 @@ fn cancels_a_watch_of_unfollowed_keys() {
 #[test]
 fn bare_hub_serves_only_watches() {
     in_time(|| {
-        let (mut publisher, hub) = Builder::new().spawn().unwrap();
+        let (mut publisher, hub) = Builder::new().start_revision(0).spawn().unwrap();
         let (_runtime, etcdctl) = serve(Etcd::for_hub(hub));
         // These bytes look like the end of a record.
         let value = [1_u64; 4].map(u64::to_le_bytes).concat();

@@ -25,6 +25,7 @@ mod linearizable;
 mod logins;
 mod node;
 mod open_files;
+mod own_server;
 mod permissions;
 mod plain_store;
 mod proxy;

@@ -2,9 +2,9 @@
 
 mod barrier;
 mod members;
+mod start;
 
-use std::io::{self, Read, Seek};
-use std::sync::Arc;
+use std::io;
 use std::time::Duration;
 
 use futures::stream;
@@ -38,7 +38,11 @@ impl Node {
     }
 
     async fn with_grace(grace: Duration) -> Self {
-        let (publisher, hub) = Builder::new().sparse_revisions(true).spawn().unwrap();
+        let (publisher, hub) = Builder::new()
+            .start_revision(1)
+            .sparse_revisions(true)
+            .spawn()
+            .unwrap();
         let etcd = Etcd::for_hub(hub.clone()).build();
         Self::serve(publisher, hub, etcd, grace).await
     }
@@ -156,27 +160,6 @@ async fn stop_sends_progress_only_where_it_is_news() {
 }
 
 #[tokio::test]
-async fn revision_zero_gets_a_warning_and_no_progress() {
-    let mut log = Arc::new(tempfile::tempfile().unwrap());
-    // With only one subscriber, tracing would let another test's thread disable the warning for all.
-    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
-    let _logging = tracing::subscriber::set_default(
-        tracing_subscriber::fmt()
-            .with_writer(Arc::clone(&log))
-            .finish(),
-    );
-    let node = Node::start().await;
-    let mut stream = node.client.watch_with(request("k", true)).await.unwrap();
-    assert_eq!(stream.next().await.unwrap().header.unwrap().revision, 0);
-    drop(node.publisher);
-    assert_eq!(rest(stream).await, []);
-    let mut text = String::new();
-    log.rewind().unwrap();
-    log.read_to_string(&mut text).unwrap();
-    assert!(text.contains("wait_for_async(1)"), "{text}");
-}
-
-#[tokio::test]
 async fn slow_client_has_the_whole_grace_period() {
     let mut node = Node::start().await;
     let _silent = TcpStream::connect(&node.address).await.unwrap();
@@ -198,7 +181,7 @@ async fn slow_client_has_the_whole_grace_period() {
     assert_eq!(rest(stream).await.len(), 20);
     assert_eq!(node.serving.await.unwrap().unwrap(), 0);
     node.publisher.publish(put("later")).unwrap();
-    assert_eq!(embedded.try_recv().unwrap().revision(), 21);
+    assert_eq!(embedded.try_recv().unwrap().revision(), 22);
 }
 
 #[tokio::test]
@@ -206,11 +189,11 @@ async fn unpublished_commit_is_an_ordinary_shutdown() {
     let mut node = Node::start().await;
     let stream = watch(&node.client.with_leader(), request("k", true)).await;
     node.flood();
-    let entry = [(21, [put("k")])];
+    let entry = [(22, [put("k")])];
     drop(node.publisher.publish_transactions_async(entry));
     node.publisher.close(HANG).unwrap();
     node.etcd.set_has_leader(false);
-    let events = (1..=20).map(|revision| ("event", revision));
+    let events = (2..=21).map(|revision| ("event", revision));
     assert_eq!(rest(stream).await, Vec::from_iter(events));
     assert_eq!(node.serving.await.unwrap().unwrap(), 0);
 }
@@ -236,7 +219,7 @@ async fn lost_leader_ends_watches_that_require_one() {
     let mut staying = watch(&node.client, request("k", false)).await;
     node.publisher.publish(put("other")).unwrap();
     node.etcd.set_has_leader(false);
-    assert_eq!(rest(moving).await, [("progress", 1)]);
+    assert_eq!(rest(moving).await, [("progress", 2)]);
     assert_eq!(
         leases
             .unwrap()

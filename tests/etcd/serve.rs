@@ -38,7 +38,7 @@ async fn watch(client: &Client, start_revision: i64) -> WatchStream {
 
 #[tokio::test]
 async fn logins_and_other_services_are_mounted() {
-    let (_publisher, hub) = Builder::new().spawn().unwrap();
+    let (_publisher, hub) = Builder::new().start_revision(1).spawn().unwrap();
     let root = User::new("root", "secret").allow_all();
     let (_serving, address) = serve(Etcd::for_hub(hub).user(root)).await;
     let client = Client::connect(&address).await;
@@ -60,7 +60,11 @@ async fn logins_and_other_services_are_mounted() {
 
 #[tokio::test]
 async fn stop_delivers_everything_published() {
-    let (mut publisher, hub) = Builder::new().sparse_revisions(true).spawn().unwrap();
+    let (mut publisher, hub) = Builder::new()
+        .start_revision(1)
+        .sparse_revisions(true)
+        .spawn()
+        .unwrap();
     let (serving, address) = serve(Etcd::for_hub(hub)).await;
     publisher.publish_transactions([(10, [put("k")])]).unwrap();
     // As after a reconnect, the watch starts at a revision that the store skips.
@@ -75,7 +79,7 @@ async fn stop_delivers_everything_published() {
 
 #[tokio::test]
 async fn stalled_clients_prevent_no_stop() {
-    let (mut publisher, hub) = Builder::new().spawn().unwrap();
+    let (mut publisher, hub) = Builder::new().start_revision(1).spawn().unwrap();
     let (serving, address) = serve(Etcd::for_hub(hub)).await;
     let _silent = TcpStream::connect(&address).await.unwrap();
     let _unread = watch(&Client::connect(&address).await, 0).await;
@@ -90,7 +94,7 @@ async fn stalled_clients_prevent_no_stop() {
 
 #[tokio::test]
 async fn dropped_future_frees_its_watchers() {
-    let (_publisher, hub) = Builder::new().spawn().unwrap();
+    let (_publisher, hub) = Builder::new().start_revision(1).spawn().unwrap();
     let (serving, address) = serve(Etcd::for_hub(hub.clone())).await;
     let second = Etcd::for_hub(hub.clone()).build().serve(&address).await;
     assert_eq!(second.unwrap_err().kind(), ErrorKind::AddrInUse);
@@ -102,13 +106,13 @@ async fn dropped_future_frees_its_watchers() {
 
 #[tokio::test]
 async fn only_a_failed_engine_is_an_error() {
-    let (_publisher, hub, dispatcher) = Builder::new().build().unwrap();
+    let (_publisher, hub, dispatcher) = Builder::new().start_revision(1).build().unwrap();
     let (serving, _) = serve(Etcd::for_hub(hub)).await;
     drop(dispatcher);
     let error = serving.await.unwrap().unwrap_err();
     assert!(error.to_string().contains("the dispatcher failed"));
 
-    let (publisher, hub) = Builder::new().spawn().unwrap();
+    let (publisher, hub) = Builder::new().start_revision(1).spawn().unwrap();
     let (serving, _) = serve(Etcd::for_hub(hub)).await;
     publisher.reset(HANG).unwrap();
     serving.await.unwrap().unwrap();
@@ -116,7 +120,7 @@ async fn only_a_failed_engine_is_an_error() {
 
 #[tokio::test]
 async fn unused_connection_is_told_before_it_closes() {
-    let (_publisher, hub) = Builder::new().spawn().unwrap();
+    let (_publisher, hub) = Builder::new().start_revision(1).spawn().unwrap();
     let (_serving, address) = serve(Etcd::for_hub(hub)).await;
     let clock = PausedClock::new();
     let client = Client::connect(&address).await;

@@ -252,6 +252,10 @@ impl Store for NoStore {
     async fn write(&self, _: Operation) -> Result<Answer, StoreError> {
         Err(StoreError::Unsupported)
     }
+
+    fn event(&self, event: kvwatch::EventRef<'_>) -> crate::wire::mvccpb::Event {
+        crate::record::event(event)
+    }
 }
 
 #[tokio::test]

@@ -8,9 +8,10 @@ use kvwatch::Revision;
 
 use super::answer_quota::{AnswerPermit, size};
 use super::spans::Spans;
-use crate::error::{Fault, RequestError};
+use crate::error::{Fault, RequestError, StoreError};
 use crate::header;
 use crate::keys::KeyRange;
+use crate::refusal::Refusal;
 use crate::transaction::{ReadTransaction, continue_if};
 use crate::wire::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::wire::etcdserverpb::{RangeRequest, RangeResponse};
@@ -55,11 +56,13 @@ pub(super) fn range_without(
     let reads_values = reads_values(request);
     let (mut kvs, mut read) = (Vec::new(), 0);
     let (mut has_enough, mut counted) = (false, Ok(()));
+    let mut is_untracked = false;
     view.scan(&keys, revision, &mut |mut kv| {
         if deleted.contains(&kv.key) {
             return ControlFlow::Continue(());
         }
         read += 1;
+        is_untracked |= needs_untracked(request, &kv);
         if within_bounds(request, &kv) {
             if !reads_values {
                 drop_value(&mut kv);
@@ -71,9 +74,12 @@ pub(super) fn range_without(
             }
         }
         has_enough = is_first_enough && kvs.len() >= most;
-        continue_if(!has_enough && counted.is_ok())
+        continue_if(!has_enough && counted.is_ok() && !is_untracked)
     })?;
     counted?;
+    if is_untracked {
+        return Err(StoreError::failed(Refusal::Untracked).into());
+    }
     response.count = if has_enough {
         view.count(&keys, revision)?.cast_signed()
     } else {
@@ -196,6 +202,16 @@ fn has_bounds(request: &RangeRequest) -> bool {
         || request.max_mod_revision != 0
         || request.min_create_revision != 0
         || request.max_create_revision != 0
+}
+
+/// Whether the request sorts or filters by a number that the store does not track. A key that exists has neither a
+/// `version` nor a `create_revision` of 0.
+fn needs_untracked(request: &RangeRequest, kv: &KeyValue) -> bool {
+    let needs_creation = request.sort_target() == SortTarget::Create
+        || request.min_create_revision != 0
+        || request.max_create_revision != 0;
+    let needs_version = request.sort_target() == SortTarget::Version;
+    (needs_creation && kv.create_revision == 0) || (needs_version && kv.version == 0)
 }
 
 fn within_bounds(request: &RangeRequest, kv: &KeyValue) -> bool {

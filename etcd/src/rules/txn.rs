@@ -7,9 +7,10 @@ use std::time::Instant;
 use super::answer_quota::AnswerPermit;
 use super::txn_reads::TxnReads;
 use super::write::OperationTxn;
-use crate::error::{Fault, RequestError};
+use crate::error::{Fault, RequestError, StoreError};
 use crate::header;
 use crate::keys::KeyRange;
+use crate::refusal::Refusal;
 use crate::transaction::{ReadTransaction, continue_if};
 use crate::wire::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::wire::etcdserverpb::request_op::Request;
@@ -172,12 +173,20 @@ fn apply(
 fn holds(view: &dyn ReadTransaction, compare: &Compare) -> Result<bool, Fault> {
     let keys = KeyRange::from_wire(compare.key.clone(), compare.range_end.clone());
     let (mut any, mut all) = (false, true);
+    let mut is_untracked = false;
     if !keys.is_empty() {
         view.scan(&keys, view.revision(), &mut |kv| {
             any = true;
             all = holds_for(compare, &kv);
+            // A 0 means that the store does not track the number. The key would look absent.
+            is_untracked |=
+                compare.target == CompareTarget::Create as i32 && kv.create_revision == 0;
+            is_untracked |= compare.target == CompareTarget::Version as i32 && kv.version == 0;
             continue_if(all)
         })?;
+    }
+    if is_untracked {
+        return Err(StoreError::failed(Refusal::Untracked).into());
     }
     if any {
         return Ok(all);

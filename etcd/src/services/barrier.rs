@@ -16,7 +16,7 @@ use futures_util::future::{Shared, WeakShared};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tonic::codegen::{BoxFuture, StdError};
 
@@ -33,6 +33,10 @@ const FAILED: &str =
 const SLOTS: usize = 4;
 /// A round waits for a slot for this fraction of the timeout. That also limits the barriers without a slot to as many.
 const SLOT_WAITS_PER_TIMEOUT: u32 = 16;
+
+/// The pause after a barrier has failed at the start of the server.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const NOT_SERVING: &str = "this node serves no clients until its barrier succeeds";
 
 /// The wait for a free slot, and then the barrier.
 type Round = BoxFuture<(), Arc<dyn Error + Send + Sync>>;
@@ -74,6 +78,26 @@ impl Barrier {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => Err(refuse(FAILED, error)),
             Err(elapsed) => Err(refuse(TIMED_OUT, elapsed)),
+        }
+    }
+
+    /// Tries barriers until one succeeds. It ignores the leader, because a learner reports none and must still start.
+    pub(super) async fn catch_up(&self) {
+        let mut limit = self.timeout;
+        loop {
+            let cause = match timeout(limit, (self.begin)()).await {
+                Ok(Ok(())) => return,
+                Ok(Err(error)) => error,
+                // A barrier can hang if its leader is replaced. Each retry has more time, so that a slow node gets through.
+                Err(elapsed) => {
+                    limit = limit.saturating_mul(2);
+                    elapsed.into()
+                }
+            };
+            if is_due(NOT_SERVING) {
+                tracing::warn!("{NOT_SERVING}: {cause}");
+            }
+            sleep(RETRY_PAUSE).await;
         }
     }
 

@@ -10,7 +10,7 @@ use kvwatch::source::Source;
 
 use super::barrier::Barrier;
 use super::context::{Bounds, History};
-use super::etcd::Etcd;
+use super::etcd::{Etcd, Serves};
 use super::followed::Followed;
 use super::leader::Leader;
 use super::node::Node;
@@ -48,6 +48,7 @@ pub struct EtcdBuilder<S> {
     /// Provides the hubs after this one.
     pub(crate) source: Option<Source>,
     store: Arc<S>,
+    pub(crate) serves: Serves,
     identity: Identity,
     limits: Limits,
     users: Vec<User>,
@@ -83,6 +84,7 @@ impl<S: Store> EtcdBuilder<S> {
     /// # use kvwatch_etcd::{Answer, Operation, Query, Store, StoreError};
     /// # struct NoStore;
     /// # impl Store for NoStore {
+    /// #     fn event(&self, event: kvwatch::EventRef<'_>) -> kvwatch_etcd::wire::mvccpb::Event { kvwatch_etcd::record::event(event) }
     /// #     async fn read(&self, _: Query) -> Result<Answer, StoreError> { unreachable!() }
     /// #     async fn write(&self, _: Operation) -> Result<Answer, StoreError> { unreachable!() }
     /// # }
@@ -199,7 +201,8 @@ impl<S: Store> EtcdBuilder<S> {
         self
     }
 
-    /// Makes reads on a node of a cluster linearizable. Default: none, and a node responds from its own state, however old.
+    /// Makes reads on a node of a cluster linearizable. Default: none, so a node that [lists several members](Etcd::set_cluster)
+    /// serves only serializable reads.
     ///
     /// The future of `barrier` must resolve once this node has applied and published everything that the cluster committed
     /// before the call. With Raft, ask the leader for its read index, and wait until the hub has reached it.
@@ -216,6 +219,9 @@ impl<S: Store> EtcdBuilder<S> {
     /// The client gets UNAVAILABLE if the future fails, if it takes longer than `timeout`, or if the node
     /// [loses its leader](Etcd::set_has_leader). The future's error goes to the log. Choose a timeout that leaves clients time to
     /// try another node: `etcdctl` gives up after 5 s.
+    ///
+    /// [`Etcd::serve`] and [`Etcd::serve_on`] also await one barrier before they accept clients, so that a restarted node
+    /// sends no old changes as new events. In your own tonic server, await one yourself.
     ///
     /// While four barriers run, further requests share the next one. It begins when one of the four ends, or after a sixteenth of
     /// `timeout`. The future is dropped when its last request ends, so it must be cancel safe.
@@ -257,6 +263,7 @@ impl<S: Store> EtcdBuilder<S> {
         Etcd {
             followed: (self.source).map(|source| Followed::new(source, move || Arc::clone(&node))),
             store: self.store,
+            serves: self.serves,
             history,
             bounds: Bounds::new(self.limits, self.progress_interval),
             users: Arc::new(users),
@@ -281,6 +288,10 @@ impl<S> fmt::Debug for EtcdBuilder<S> {
 impl<S: Store> Etcd<S> {
     /// Services over a hub and the store that publishes to it.
     ///
+    /// The hub's builder must have got a [`start_revision`](kvwatch::Builder::start_revision). The hub must also be above
+    /// revision 0, unless the server gets a [`read_barrier`](EtcdBuilder::read_barrier). Otherwise [`serve`](Self::serve)
+    /// fails, and the services refuse watches.
+    ///
     /// ```
     /// use std::sync::Arc;
     /// use kvwatch::Builder;
@@ -288,13 +299,15 @@ impl<S: Store> Etcd<S> {
     /// # use kvwatch_etcd::{Answer, Operation, Query, Store, StoreError};
     /// # struct MyStore(kvwatch::Publisher);
     /// # impl Store for MyStore {
+    /// #     fn event(&self, event: kvwatch::EventRef<'_>) -> kvwatch_etcd::wire::mvccpb::Event { kvwatch_etcd::record::event(event) }
     /// #     async fn read(&self, _: Query) -> Result<Answer, StoreError> { unreachable!() }
     /// #     async fn write(&self, _: Operation) -> Result<Answer, StoreError> { unreachable!() }
     /// # }
     ///
-    /// let (mut publisher, hub) = Builder::new().spawn()?;
+    /// # let stored_revision = None;
     /// // Clients expect an empty store to be at revision 1.
-    /// publisher.publish_transaction([])?;
+    /// let last_commit = stored_revision.unwrap_or(1);
+    /// let (publisher, hub) = Builder::new().start_revision(last_commit).spawn()?;
     /// let store = Arc::new(MyStore(publisher));
     /// let etcd = Etcd::builder(hub, store).build();
     /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -304,6 +317,7 @@ impl<S: Store> Etcd<S> {
             hub,
             source: None,
             store,
+            serves: Serves::Writes,
             identity: Identity::default(),
             limits: Limits::default(),
             users: Vec::new(),
@@ -367,6 +381,7 @@ impl<S: Store> Etcd<S> {
     /// # use kvwatch_etcd::{Answer, Operation, Query, Store, StoreError};
     /// # struct NoStore;
     /// # impl Store for NoStore {
+    /// #     fn event(&self, event: kvwatch::EventRef<'_>) -> kvwatch_etcd::wire::mvccpb::Event { kvwatch_etcd::record::event(event) }
     /// #     async fn read(&self, _: Query) -> Result<Answer, StoreError> { unreachable!() }
     /// #     async fn write(&self, _: Operation) -> Result<Answer, StoreError> { unreachable!() }
     /// # }
@@ -404,6 +419,7 @@ impl<S: Store> Etcd<S> {
     /// # #[derive(Default)]
     /// # struct MyStore(Leases);
     /// # impl Store for MyStore {
+    /// #     fn event(&self, event: kvwatch::EventRef<'_>) -> kvwatch_etcd::wire::mvccpb::Event { kvwatch_etcd::record::event(event) }
     /// #     async fn read(&self, _: Query) -> Result<Answer, StoreError> { unreachable!() }
     /// #     async fn write(&self, _: Operation) -> Result<Answer, StoreError> { unreachable!() }
     /// #     fn leases(&self) -> &Leases { &self.0 }
@@ -460,6 +476,7 @@ impl<S: Store> Etcd<S> {
     /// # use kvwatch_etcd::{Answer, Operation, Query, Store, StoreError};
     /// # struct NoStore;
     /// # impl Store for NoStore {
+    /// #     fn event(&self, event: kvwatch::EventRef<'_>) -> kvwatch_etcd::wire::mvccpb::Event { kvwatch_etcd::record::event(event) }
     /// #     async fn read(&self, _: Query) -> Result<Answer, StoreError> { unreachable!() }
     /// #     async fn write(&self, _: Operation) -> Result<Answer, StoreError> { unreachable!() }
     /// # }
@@ -495,6 +512,7 @@ impl<S: Store> Etcd<S> {
     /// # use kvwatch_etcd::{Answer, Operation, Query, Store, StoreError};
     /// # struct NoStore;
     /// # impl Store for NoStore {
+    /// #     fn event(&self, event: kvwatch::EventRef<'_>) -> kvwatch_etcd::wire::mvccpb::Event { kvwatch_etcd::record::event(event) }
     /// #     async fn read(&self, _: Query) -> Result<Answer, StoreError> { unreachable!() }
     /// #     async fn write(&self, _: Operation) -> Result<Answer, StoreError> { unreachable!() }
     /// # }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::{Arc, Once, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kvwatch::{Hub, Watcher};
@@ -21,8 +21,6 @@ pub(crate) struct History {
     pub(crate) hub: Hub,
     pub(crate) node: Arc<Node>,
     pub(crate) event_cache: Arc<EventCache>,
-    /// Guards the warning about a watch at revision 0.
-    pub(crate) warned_of_zero: Arc<Once>,
 }
 
 impl History {
@@ -31,7 +29,6 @@ impl History {
             hub,
             node,
             event_cache: Arc::default(),
-            warned_of_zero: Arc::new(Once::new()),
         }
     }
 

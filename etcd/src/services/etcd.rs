@@ -17,6 +17,7 @@ use super::leader::{Leader, REQUIRES_LEADER};
 use super::stop::Stop;
 use super::users::{Caller, Token, Users};
 use crate::error::{RequestError, StoreError};
+use crate::refusal::Refusal;
 use crate::rules::{Answer, AnswerPermit, Operation, Purpose, Query, Reply};
 use crate::store::Store;
 use crate::wire::etcdserverpb::{Member, ResponseHeader};
@@ -55,6 +56,7 @@ use crate::wire::etcdserverpb::{Member, ResponseHeader};
 /// #     }
 /// # }
 /// # impl Store for OneKey {
+/// #     fn event(&self, event: kvwatch::EventRef<'_>) -> kvwatch_etcd::wire::mvccpb::Event { kvwatch_etcd::record::event(event) }
 /// #     async fn read(&self, query: Query) -> Result<Answer, StoreError> { query.run(self) }
 /// #     async fn write(&self, _: Operation) -> Result<Answer, StoreError> { unreachable!() }
 /// # }
@@ -73,6 +75,7 @@ use crate::wire::etcdserverpb::{Member, ResponseHeader};
 /// ```
 pub struct Etcd<S> {
     pub(crate) store: Arc<S>,
+    pub(crate) serves: Serves,
     /// The first history. With a source, [`current`](Self::current) may be a later one.
     pub(crate) history: History,
     pub(crate) followed: Option<Arc<Followed>>,
@@ -83,10 +86,19 @@ pub struct Etcd<S> {
     pub(crate) stop: Stop,
 }
 
+/// The most that a server's store supports.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Serves {
+    Watches,
+    Reads,
+    Writes,
+}
+
 impl<S> Clone for Etcd<S> {
     fn clone(&self) -> Self {
         Self {
             store: Arc::clone(&self.store),
+            serves: self.serves,
             history: self.history.clone(),
             followed: self.followed.clone(),
             bounds: self.bounds.clone(),
@@ -113,8 +125,7 @@ impl<S: Store> Etcd<S> {
     /// | `grpc.health.v1` | reports NOT_SERVING |
     ///
     /// `false` acts at once, so **do not report an election.** It would move the watches of all healthy nodes, and a watch of a
-    /// quiet key may be too old to resume. Wait for three election timeouts, as etcd does. Without a
-    /// [barrier](crate::EtcdBuilder::read_barrier), reads can be stale during that wait.
+    /// quiet key may be too old to resume. Wait for three election timeouts, as etcd does.
     ///
     /// Report `false` on a learner too, because it starts no election, and may never notice that it is cut off.
     ///
@@ -141,6 +152,8 @@ impl<S: Store> Etcd<S> {
     ///
     /// `MemberList`, `Status` and all headers report these values. Requests that would change them stay refused.
     ///
+    /// - With several members, linearizable reads need a [`read_barrier`](crate::EtcdBuilder::read_barrier). Without one, they
+    ///   fail with FAILED_PRECONDITION.
     /// - Include this node, under its [`member_id`](crate::Identity::member_id). Only in that entry does the client's address of the
     ///   node replace `0.0.0.0`, so give the other members URLs that clients can reach.
     /// - Give each member a name, and an ID above 0. Clients skip a member without a name, and take leader 0 for none.
@@ -153,7 +166,7 @@ impl<S: Store> Etcd<S> {
     /// ```
     /// use kvwatch_etcd::wire::etcdserverpb::Member;
     ///
-    /// # let (_publisher, hub) = kvwatch::Builder::new().spawn()?;
+    /// # let (_publisher, hub) = kvwatch::Builder::new().start_revision(1).spawn()?;
     /// # let etcd = kvwatch_etcd::Etcd::for_hub(hub).build();
     /// let members = [1, 2, 3].map(|id| Member {
     ///     id,
@@ -183,6 +196,21 @@ impl<S: Store> Etcd<S> {
     pub(crate) fn current(&self) -> History {
         let followed = self.followed.as_ref();
         followed.map_or_else(|| self.history.clone(), |followed| followed.history())
+    }
+
+    /// Checks that clients can rely on the hub's revisions to resume their watches.
+    pub(crate) fn check_revisions(&self) -> Result<(), Refusal> {
+        // A source's first hub decides, because a restart begins with that hub.
+        let hub = &self.history.hub;
+        if !hub.has_start_revision() {
+            return Err(Refusal::StartsOver);
+        }
+        // Watches wait for revision 1. It comes by itself from a cluster, or from the store behind a read-only server.
+        // Here it would have to come from a client, which may be waiting for its watch.
+        if self.serves == Serves::Writes && self.barrier.is_none() && hub.revision() == 0 {
+            return Err(Refusal::AtRevisionZero);
+        }
+        Ok(())
     }
 
     /// A complete header with the hub's current revision.
@@ -220,11 +248,17 @@ impl<S: Store> Etcd<S> {
         reply(self.store.read(query).await)
     }
 
-    /// Waits for the node's barrier, if it has one.
+    /// Whether this node serves reads, and other members may have writes that it lacks.
+    fn may_lag(&self) -> bool {
+        self.serves != Serves::Watches && self.history.node.membership().members.len() > 1
+    }
+
+    /// Waits for the node's barrier. Fails if the node needs one, and has none.
     pub(crate) async fn wait_until_current(&self) -> Result<(), Status> {
         match &self.barrier {
             // Boxed, so that the future of a read stays small on a server without a barrier.
             Some(barrier) => Box::pin(barrier.wait(&self.leader)).await,
+            None if self.may_lag() => Err(Refusal::NoBarrier.into()),
             None => Ok(()),
         }
     }
@@ -235,8 +269,9 @@ impl<S: Store> Etcd<S> {
         answer: &Arc<AnswerPermit>,
         query: impl Fn(&Self, Arc<AnswerPermit>) -> Result<Query, Status> + Send + Sync + 'static,
     ) -> Result<Reply, Status> {
+        let is_in_cluster = self.barrier.is_some() || self.may_lag();
         // Building the query checks the permissions, so a refused request costs the cluster nothing.
-        if self.barrier.is_some() && !query(self, Arc::clone(answer))?.is_serializable() {
+        if is_in_cluster && !query(self, Arc::clone(answer))?.is_serializable() {
             self.wait_until_current().await?;
         }
         self.read_waiting(answer, query).await

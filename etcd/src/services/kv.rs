@@ -272,6 +272,10 @@ mod tests {
         async fn write(&self, _: Operation) -> Result<Answer, StoreError> {
             Err(StoreError::Unsupported)
         }
+
+        fn event(&self, event: kvwatch::EventRef<'_>) -> crate::wire::mvccpb::Event {
+            crate::record::event(event)
+        }
     }
 
     fn txn(success: Vec<RequestedOperation>) -> TxnRequest {

@@ -94,6 +94,7 @@ impl<S> Etcd<S> {
     /// # use kvwatch_etcd::{Answer, Operation, Query, Store, StoreError};
     /// # struct NoStore;
     /// # impl Store for NoStore {
+    /// #     fn event(&self, event: kvwatch::EventRef<'_>) -> kvwatch_etcd::wire::mvccpb::Event { kvwatch_etcd::record::event(event) }
     /// #     async fn read(&self, _: Query) -> Result<Answer, StoreError> { unreachable!() }
     /// #     async fn write(&self, _: Operation) -> Result<Answer, StoreError> { unreachable!() }
     /// # }

@@ -197,6 +197,7 @@ impl<S: Store> Lease for Etcd<S> {
 /// # #[derive(Default)]
 /// # struct MyStore(Leases);
 /// # impl Store for MyStore {
+/// #     fn event(&self, event: kvwatch::EventRef<'_>) -> kvwatch_etcd::wire::mvccpb::Event { kvwatch_etcd::record::event(event) }
 /// #     async fn read(&self, _: Query) -> Result<Answer, StoreError> { unreachable!() }
 /// #     async fn write(&self, _: Operation) -> Result<Answer, StoreError> { unreachable!() }
 /// #     fn leases(&self) -> &Leases { &self.0 }

@@ -38,6 +38,9 @@ const HANDSHAKE_FAILED: &str = "a client's handshake failed";
 impl<S: Store> Etcd<S> {
     /// Serves all services and `grpc.health.v1` over gRPC, without TLS, until the hub ends. It needs a tokio runtime.
     ///
+    /// A node with a [`read_barrier`](crate::EtcdBuilder::read_barrier) accepts clients only after one barrier has succeeded.
+    /// It doubles the barrier's timeout each time that expires.
+    ///
     /// To shut down gracefully, drop or close the publisher, or the source, and await this future. Clients then have
     /// 2 seconds to read everything that was published. Dropping the future closes all connections at once.
     /// [`serve_on`](Self::serve_on) gives you more control.
@@ -54,7 +57,7 @@ impl<S: Store> Etcd<S> {
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let address = "127.0.0.1:0";
-    /// let (publisher, hub) = kvwatch::Builder::new().spawn()?;
+    /// let (publisher, hub) = kvwatch::Builder::new().start_revision(kvwatch_etcd::clock_revision()?).spawn()?;
     /// let serving = tokio::spawn(kvwatch_etcd::Etcd::for_hub(hub).build().serve(address));
     /// drop(publisher);
     /// serving.await??;
@@ -63,8 +66,8 @@ impl<S: Store> Etcd<S> {
     /// ```
     ///
     /// # Errors
-    /// If it cannot listen on `address`, for example because another program uses the port. Also if the hub ends with
-    /// [`EndReason::Failed`] or [`EndReason::PublisherPanicked`].
+    /// If it cannot listen on `address`, for example because another program uses the port. Also the errors of
+    /// [`serve_on`](Self::serve_on).
     pub async fn serve(self, address: impl ToSocketAddrs + Debug) -> io::Result<()> {
         let failure = format!("cannot listen on {address:?}");
         let listener = TcpListener::bind(address).await;
@@ -109,7 +112,10 @@ impl<S: Store> Etcd<S> {
     /// ```
     ///
     /// # Errors
-    /// If the hub ends with [`EndReason::Failed`] or [`EndReason::PublisherPanicked`].
+    /// - At once, if the hub's builder never got a [`start_revision`](kvwatch::Builder::start_revision). Its revisions would
+    ///   start over at each restart, and clients would miss changes.
+    /// - At once, if a store from [`builder`](Self::builder) is at revision 0, and has no barrier.
+    /// - If the hub ends with [`EndReason::Failed`] or [`EndReason::PublisherPanicked`].
     pub async fn serve_on<F, T>(
         mut self,
         listener: TcpListener,
@@ -121,6 +127,7 @@ impl<S: Store> Etcd<S> {
         F: Future<Output = io::Result<T>> + Send + 'static,
         T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
+        self.check_revisions().map_err(io::Error::other)?;
         let address = listener.local_addr()?;
         let (asks_for_logins, _) = self.users.state();
         if !address.ip().is_loopback() && !asks_for_logins {
@@ -139,13 +146,20 @@ impl<S: Store> Etcd<S> {
             serve_connection(handshake(stream), peer, service.clone(), stopped.clone())
         };
         let mut connections = JoinSet::new();
+        let serving = async {
+            // A node that is still catching up would send old changes as new events.
+            if let Some(barrier) = &self.barrier {
+                barrier.catch_up().await;
+            }
+            accept(listener, serve, &mut connections).await
+        };
         tokio::select! {
             // The first status precedes the first client.
             biased;
             never = self.report_health(&health) => match never {},
             () = stop => {}
             () = self.ended() => {}
-            never = accept(listener, serve, &mut connections) => match never {},
+            never = serving => match never {},
         }
         health
             .set_service_status("", ServingStatus::NotServing)

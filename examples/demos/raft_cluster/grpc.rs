@@ -21,7 +21,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// A node that crashes sends no last progress. The other nodes' history must cover this time.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Serves one node until its state machine ends. The mirror has all of its keys.
+/// Serves one node from when it has caught up until its state machine ends. The mirror has all of its keys.
 pub(super) async fn serve(
     raft: Raft<TypeConfig>,
     network: Network,
@@ -34,24 +34,8 @@ pub(super) async fn serve(
     let barrier = {
         let raft = raft.clone();
         let network = network.clone();
-        let hub = hub.clone();
         move || catch_up(raft.clone(), network.clone(), hub.clone())
     };
-    // As in etcd, a node serves once it has caught up. Otherwise a watch "from now on" would get old entries.
-    let caught_up = async {
-        // A barrier can hang if its leader is replaced. Each retry has more time, so that a slow node gets through.
-        let mut limit = READ_TIMEOUT;
-        while timeout(limit, barrier()).await.is_err() {
-            limit *= 2;
-        }
-        // Clients cannot resume a watch at revision 0, which a new cluster may still be at.
-        _ = hub.wait_for_async(1).await;
-    };
-    // If the hub ends first, `serve_on` returns at once, and reports a failure.
-    tokio::select! {
-        () = caught_up => {}
-        _ = hub.ended() => {}
-    }
     let etcd = Etcd::for_mirror(mirror)
         .identity(identity)
         .progress_interval(PROGRESS_INTERVAL)

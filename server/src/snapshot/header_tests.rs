@@ -165,6 +165,10 @@ impl kvwatch_etcd::Store for RacingStore {
         self.race();
         Ok(0)
     }
+
+    fn event(&self, event: kvwatch::EventRef<'_>) -> kvwatch_etcd::wire::mvccpb::Event {
+        kvwatch_etcd::record::event(event)
+    }
 }
 
 #[tokio::test]

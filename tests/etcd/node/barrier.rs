@@ -1,6 +1,7 @@
 //! Reads on a node with a barrier, which each test ends by hand.
 
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
@@ -11,7 +12,7 @@ use kvwatch_etcd::wire::etcdserverpb::kv_server::Kv as _;
 use kvwatch_etcd::wire::etcdserverpb::request_op::Request;
 use kvwatch_etcd::wire::etcdserverpb::{
     AuthenticateRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest, RangeResponse,
-    RequestOp, TxnRequest,
+    RequestOp, StatusRequest, TxnRequest,
 };
 use kvwatch_etcd::{Etcd, User};
 use kvwatch_tests::HANG;
@@ -53,15 +54,23 @@ async fn start(limit: Duration, user: Option<User>) -> (Node, Barriers) {
     let (mirror, mut driver) = Mirror::watch(&hub, Selector::all(), read).unwrap();
     tokio::spawn(async move { driver.run_async().await });
     let (begun, barriers) = flume::unbounded();
+    let has_started = AtomicBool::new(false);
     let mut builder = Etcd::for_mirror(mirror).read_barrier(limit, move || {
         let (barrier, resolved) = oneshot::channel();
-        begun.send(barrier).unwrap();
+        // The first barrier is that of the server's start.
+        if has_started.swap(true, Ordering::Relaxed) {
+            begun.send(barrier).unwrap();
+        } else {
+            barrier.send(()).unwrap();
+        }
         async { resolved.await.map_err(|_| "a secret host is down".into()) }
     });
     if let Some(user) = user {
         builder = builder.user(user);
     }
     let node = Node::serve(publisher, hub, builder.build(), HANG).await;
+    // Any response shows that the server has started.
+    _ = node.client.maintenance().status(StatusRequest {}).await;
     (node, Barriers(barriers))
 }
 

@@ -1,7 +1,12 @@
 //! The members, the leader and the term that a node states.
 
-use kvwatch_etcd::wire::etcdserverpb::{Member, MemberListRequest, MoveLeaderRequest};
-use kvwatch_tests::put;
+use std::io;
+
+use kvwatch::mirror::Snapshot;
+use kvwatch::{Builder, Mirror, Selector};
+use kvwatch_etcd::Etcd;
+use kvwatch_etcd::wire::etcdserverpb::{Member, MemberListRequest, MoveLeaderRequest, TxnRequest};
+use kvwatch_tests::{HANG, put};
 use serde_json::{Value, json};
 use tonic::Code;
 
@@ -108,4 +113,37 @@ async fn only_a_leader_confirms_that_it_stays() {
             assert_eq!(moved.unwrap_err().message(), "etcdserver: not leader");
         }
     }
+}
+
+#[tokio::test]
+async fn several_members_need_a_barrier_for_reads() {
+    let (mut publisher, hub) = Builder::new().start_revision(1).spawn().unwrap();
+    let read = |_| io::Result::Ok(Snapshot::at(1));
+    let (mirror, mut driver) = Mirror::watch(&hub, Selector::all(), read).unwrap();
+    tokio::spawn(async move { driver.run_async().await });
+    mirror.wait_for_async(1).await.unwrap();
+    publisher.publish(put("k")).unwrap();
+    let node = Node::serve(publisher, hub, Etcd::for_mirror(mirror).build(), HANG).await;
+    node.etcd.set_cluster(members(3), None, 7);
+    for command in [&["get", "k"], &["endpoint", "health"]] {
+        let (has_succeeded, text) = node.etcdctl(command).await;
+        assert!(!has_succeeded && text.contains("read_barrier"), "{text}");
+    }
+    let refusal = node.client.kv().txn(TxnRequest::default()).await;
+    assert_eq!(refusal.unwrap_err().code(), Code::FailedPrecondition);
+    let (_, serializable) = node.etcdctl(&["get", "k", "--consistency=s"]).await;
+    assert!(serializable.starts_with("k\n"), "{serializable}");
+
+    let [_, own, _] = members(3);
+    node.etcd.set_cluster([own], Some(1), 7);
+    assert_eq!(node.etcdctl(&["get", "k"]).await, (true, serializable));
+}
+
+#[tokio::test]
+async fn cluster_of_only_watches_needs_no_barrier() {
+    let node = Node::start().await;
+    node.etcd.set_cluster(members(3), Some(2), 7);
+    assert!(node.etcdctl(&["endpoint", "health"]).await.0);
+    let (_, refusal) = node.etcdctl(&["get", "k"]).await;
+    assert!(refusal.contains("only serves watches"), "{refusal}");
 }

@@ -1,10 +1,13 @@
-use kvwatch::Hub;
-use kvwatch_etcd::Etcd;
-use std::error::Error;
+use kvwatch::{Builder, Publisher};
+use kvwatch_etcd::{Etcd, clock_revision};
+use std::{error::Error, thread};
 
-async fn serve(hub: Hub, address: &str) -> Result<(), Box<dyn Error + Send + Sync>> {
-    // Clients cannot resume a watch at revision 0, so wait for the first revision.
-    hub.wait_for_async(1).await?;
-    Etcd::for_hub(hub).build().serve(address).await?;
-    Ok(())
+async fn serve(
+    address: &str,
+    run_store: impl FnOnce(Publisher) + Send + 'static,
+) -> Result<(), Box<dyn Error + Send + Sync>> {
+    // Revisions must not start over at a restart. Pass your store's last commit, or else the clock.
+    let (publisher, hub) = Builder::new().start_revision(clock_revision()?).spawn()?;
+    thread::spawn(|| run_store(publisher));
+    Ok(Etcd::for_hub(hub).build().serve(address).await?)
 }

@@ -14,11 +14,6 @@ async fn serve_with_tls(
     let acceptor = TlsAcceptor::from(Arc::new(tls));
     let handshake = |stream| acceptor.accept(stream);
 
-    let mut stop = std::pin::pin!(stop);
-    tokio::select! {
-        started = hub.wait_for_async(1) => started?,
-        () = &mut stop => return Ok(()),
-    }
     let user = User::new("app", "secret").allow(Access::Read, KeyRange::prefix("app/"));
     let etcd = Etcd::for_hub(hub).user(user).build();
     let grace = Duration::from_secs(30);

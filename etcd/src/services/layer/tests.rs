@@ -53,6 +53,10 @@ impl Store for OneKey {
     async fn write(&self, _: Operation) -> Result<Answer, StoreError> {
         Err(StoreError::Full)
     }
+
+    fn event(&self, event: kvwatch::EventRef<'_>) -> crate::wire::mvccpb::Event {
+        crate::record::event(event)
+    }
 }
 
 /// The parts of a body, as they arrive.

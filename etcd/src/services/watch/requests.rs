@@ -5,6 +5,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures_core::Stream;
+use futures_util::FutureExt as _;
 use kvwatch::{EndReason, Revision, WatchError, WatchOptions};
 use tonic::Status;
 
@@ -18,9 +19,6 @@ use crate::header;
 use crate::keys::KeyRange;
 use crate::wire::etcdserverpb::watch_request::RequestUnion;
 use crate::wire::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
-
-const AT_REVISION_ZERO: &str = "a watch began at revision 0, so its client misses events if it reconnects before the first one: \
-    await `hub.wait_for_async(1)` before you serve";
 
 impl<H: Host> WatchStream<H> {
     /// Takes one request, if there is one. Requests wait for the end of a round of progress.
@@ -104,7 +102,9 @@ impl<H: Host> WatchStream<H> {
 
     fn create(&mut self, request: WatchCreateRequest, verdict: Verdict) {
         self.history = self.host.history();
+        let is_at_zero = request.start_revision == 0 && self.history.hub.revision() == 0;
         let created = match verdict {
+            Verdict::Admitted if is_at_zero => return self.create_at_first_revision(request),
             Verdict::Admitted => self.try_create(request, false),
             Verdict::Compacted => self.try_create(request, true),
             Verdict::Refused(reason) => {
@@ -120,6 +120,18 @@ impl<H: Host> WatchStream<H> {
             }
             Ok(()) => {}
         }
+    }
+
+    /// Postpones a watch "from now on" until the hub has left revision 0. It then gets every event.
+    ///
+    /// A client resumes at the revision of its confirmation. If that were 0, it would ask for "from now on" again, and
+    /// miss the events in between.
+    fn create_at_first_revision(&mut self, mut request: WatchCreateRequest) {
+        tracing::info!("a watch waits for the hub's first revision");
+        request.start_revision = 1;
+        // If the hub ends first, the creation of the watch reports that.
+        let reached = self.history.hub.wait_for_async(1);
+        self.asked = Some((request, Box::pin(reached.map(|_| Ok(Verdict::Admitted)))));
     }
 
     fn refuse(&mut self, cancel_reason: String) {
@@ -241,11 +253,6 @@ impl<H: Host> WatchStream<H> {
                     0 => watcher.start_revision() - 1,
                     _ => now,
                 };
-                if requested == 0 && revision == 0 {
-                    self.history
-                        .warned_of_zero
-                        .call_once(|| tracing::warn!("{AT_REVISION_ZERO}"));
-                }
                 Ok((Feed::Hub(watcher), revision))
             }
             Err(refused @ WatchError::Compacted { .. }) => {

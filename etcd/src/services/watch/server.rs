@@ -43,6 +43,7 @@ use crate::wire::etcdserverpb::{WatchCreateRequest, watch_server};
 /// # use kvwatch_etcd::{Answer, Operation, Query, Store, StoreError};
 /// # struct NoStore;
 /// # impl Store for NoStore {
+/// #     fn event(&self, event: kvwatch::EventRef<'_>) -> kvwatch_etcd::wire::mvccpb::Event { kvwatch_etcd::record::event(event) }
 /// #     async fn read(&self, _: Query) -> Result<Answer, StoreError> { unreachable!() }
 /// #     async fn write(&self, _: Operation) -> Result<Answer, StoreError> { unreachable!() }
 /// # }
@@ -116,6 +117,9 @@ impl<S: Store> Host for Etcd<S> {
     fn authorize(&self, token: &Token, request: &WatchCreateRequest) -> Admission {
         if let Some(source::Status::Refused { .. }) = self.followed().map(|it| it.source.status()) {
             return Admission::Decided(Err(Refusal::NotLive.into()));
+        }
+        if let Err(refusal) = self.check_revisions() {
+            return Admission::Decided(Ok(Verdict::Refused(refusal.to_string())));
         }
         let keys = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
         let caller = self.users.caller(token);

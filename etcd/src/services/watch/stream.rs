@@ -71,7 +71,7 @@ pub(crate) struct WatchStream<H> {
     /// A request was handled, so it is a watch's turn. Otherwise a client that requests without pause
     /// would get no events.
     pub(super) is_watch_turn: bool,
-    /// A create request whose keys somebody else may allow. Later requests wait.
+    /// A create request that waits for another server's permission, or for its history. Later requests wait too.
     pub(super) asked: Option<(WatchCreateRequest, BoxFuture<Result<Verdict, Status>>)>,
     /// The watches whose history was replaced. Ready when they are to be told.
     pub(super) replaced: Option<(BoxFuture<Revision>, Vec<i64>)>,
@@ -273,7 +273,7 @@ impl<H: Host> WatchStream<H> {
         })
     }
 
-    /// Whether a create request has arrived, and another server decides about it.
+    /// Whether a create request has arrived, and waits for its verdict.
     pub(super) fn waits_for_authorization(&self) -> bool {
         self.asked.is_some()
     }

@@ -179,12 +179,12 @@ async fn a_client_that_requests_without_pause_gets_its_events() {
         ..WatchCreateRequest::default()
     };
     for creates in [true, false] {
-        let (mut publisher, hub) = Builder::new().spawn().unwrap();
+        let (mut publisher, hub) = Builder::new().start_revision(1).spawn().unwrap();
         let (mut client, _history) = Client::of(hub.clone());
         client.create("a");
         assert!(client.next().await.created);
         publisher.publish(Change::put("a", "")).unwrap();
-        hub.wait_for_async(1).await.unwrap();
+        hub.wait_for_async(2).await.unwrap();
         for watch_id in 1..=1000 {
             if creates {
                 client.create("b");

@@ -102,7 +102,12 @@ where
         };
         // The services count streams by the client's address, and know the name in its certificate.
         request.extensions_mut().insert(client);
-        let origin = match self.rules.check(&request, entrance) {
+        let checked = self.rules.check(&request, entrance);
+        // The JSON API refuses every origin that is left. The store's page checks the header itself.
+        if entrance.serves != Serves::Ui {
+            request.headers_mut().remove(header::ORIGIN);
+        }
+        let origin = match checked {
             Err(refusal) => return respond(refusal),
             Ok(None) => return Box::pin(self.service.call(request)),
             Ok(Some(origin)) => origin,
