@@ -47,7 +47,7 @@ enum Kept<M> {
 }
 
 impl Etcd<HubStore> {
-    /// Serves watches of any hub. Reads fail with UNIMPLEMENTED: [`for_mirror`](Etcd::for_mirror) serves them too.
+    /// Serves watches of a hub. Reads fail with UNIMPLEMENTED: [`for_mirror`](Etcd::for_mirror) serves them too.
     ///
     /// ```no_run
     /// # async fn serve(last_commit: u64) -> Result<(), Box<dyn std::error::Error>> {

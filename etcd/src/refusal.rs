@@ -24,12 +24,12 @@ pub(crate) enum Refusal {
     #[error(
         "kvwatch: this hub's revisions start over at each restart, so clients would miss changes. Add \
          `.start_revision(last_commit)` to its builder, or `.start_revision(kvwatch_etcd::clock_revision()?)` if the \
-         store keeps no revision. SQLite's read-only source always starts over: use `Watched` instead"
+         store keeps no revision. The sources for PostgreSQL and read-only SQLite always start over, and cannot be served"
     )]
     StartsOver,
     #[error(
-        "kvwatch: clients cannot resume a watch at revision 0: call `publisher.publish_transaction([])` in a new \
-         store, and count it as revision 1"
+        "kvwatch: clients cannot resume a watch at revision 0: start a new store at revision 1, as etcd does. If Raft \
+         counts the revisions, await `hub.wait_for_async(1)` before you serve"
     )]
     AtRevisionZero,
     #[error(

@@ -6,14 +6,15 @@ use std::sync::Arc;
 
 use kvwatch::mirror::{Snapshot, SnapshotRequest};
 use kvwatch::source::{Sink, Source};
-use kvwatch::{Builder, EventRef, Selector};
+use kvwatch::{Builder, EventRef, Mirror, Selector};
 use kvwatch_etcd::wire::etcdserverpb::{StatusRequest, WatchCreateRequest};
 use kvwatch_etcd::wire::mvccpb::Event;
 use kvwatch_etcd::{
     Answer, Etcd, EtcdBuilder, HubStore, Operation, Query, Store, StoreError, record,
 };
-use kvwatch_tests::etcd::{Client, Etcdctl, Local, WatchStream};
-use kvwatch_tests::{HANG, put};
+use kvwatch_tests::etcd::{Client, Etcdctl, Local, WatchStream, patient_source};
+use kvwatch_tests::link::Link;
+use kvwatch_tests::{HANG, eventually, put};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, spawn_blocking};
@@ -51,7 +52,8 @@ async fn serve(
 /// The error of a server that is stopped at once.
 async fn refusal(etcd: EtcdBuilder<impl Store>) -> Option<String> {
     let served = serve(etcd, async {}).await.1.await.unwrap();
-    served.err().map(|error| error.to_string())
+    // This is the form that `main` prints.
+    served.err().map(|error| format!("{error:?}"))
 }
 
 async fn assert_starts_over(etcd: EtcdBuilder<impl Store>) {
@@ -93,7 +95,7 @@ async fn refuses_a_hub_without_a_start_revision() {
 async fn own_tonic_server_refuses_the_watches() {
     for (builder, remedy) in [
         (Builder::new(), ".start_revision(last_commit)"),
-        (Builder::new().start_revision(0), "publish_transaction([])"),
+        (Builder::new().start_revision(0), "at revision 1"),
     ] {
         let (_publisher, hub) = builder.spawn().unwrap();
         let local = Local::with_hub(hub).await;
@@ -112,10 +114,9 @@ async fn refuses_a_store_with_writes_at_zero() {
     let (mut publisher, hub) = Builder::new().start_revision(0).spawn().unwrap();
     let etcd = || Etcd::builder(hub.clone(), Arc::new(WithWrites));
     let error = refusal(etcd()).await.expect("it is refused");
-    assert!(error.contains("publish_transaction([])"), "{error}");
-    // A new node of a cluster gets its first revision from Raft.
+    assert!(error.contains("at revision 1"), "{error}");
     let node = etcd().read_barrier(HANG, async || Ok(()));
-    assert_eq!(refusal(node).await, None);
+    assert_eq!(refusal(node).await, Some(error));
     publisher.publish_transaction([]).unwrap();
     assert_eq!(refusal(etcd()).await, None);
 }
@@ -176,6 +177,45 @@ async fn stop_ends_the_wait_for_a_revision() {
         assert_eq!(ended.err().unwrap().code(), Code::Unavailable);
         assert_eq!(serving.await.unwrap().unwrap(), 0);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn source_follows_a_restart_without_a_write() {
+    let start = async |revision, value: &'static str| {
+        let (publisher, hub) = Builder::new().start_revision(revision).spawn().unwrap();
+        let read = move |_| {
+            let mut snapshot = Snapshot::at(revision);
+            snapshot.insert("k", value);
+            io::Result::Ok(snapshot)
+        };
+        let (mirror, mut driver) = Mirror::watch(&hub, Selector::all(), read).unwrap();
+        tokio::spawn(async move { driver.run_async().await });
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let etcd = Etcd::for_mirror(mirror).build();
+        tokio::spawn(etcd.serve_on(listener, async |stream| Ok(stream), pending(), HANG));
+        (publisher, address)
+    };
+    let (_first, address) = start(10, "old").await;
+    let mut link = Link::to(&address).await;
+    let source = patient_source([format!("http://{}", link.address())]).everything();
+    let (_hub, handle, driver) = source.connect().await.unwrap();
+    tokio::spawn(driver.run());
+    let (mirror, driver) = handle.mirror(Selector::all()).unwrap();
+    tokio::spawn(driver.run());
+    let has = |value: &str| {
+        mirror
+            .view()
+            .is_some_and(|view| view.get("k").unwrap() == value)
+    };
+    eventually("the mirror has loaded", || has("old"));
+
+    let (mut second, address) = start(1000, "new").await;
+    link.refuse().await;
+    link.redirect(&address).await;
+    eventually("the mirror has the new state", || has("new"));
+    second.publish(kvwatch::Change::put("k", "later")).unwrap();
+    eventually("the source watches again", || has("later"));
 }
 
 #[cfg(feature = "sources")]

@@ -289,8 +289,7 @@ impl<S: Store> Etcd<S> {
     /// Services over a hub and the store that publishes to it.
     ///
     /// The hub's builder must have got a [`start_revision`](kvwatch::Builder::start_revision). The hub must also be above
-    /// revision 0, unless the server gets a [`read_barrier`](EtcdBuilder::read_barrier). Otherwise [`serve`](Self::serve)
-    /// fails, and the services refuse watches.
+    /// revision 0. Otherwise [`serve`](Self::serve) fails, and the services refuse watches.
     ///
     /// ```
     /// use std::sync::Arc;

@@ -205,9 +205,8 @@ impl<S: Store> Etcd<S> {
         if !hub.has_start_revision() {
             return Err(Refusal::StartsOver);
         }
-        // Watches wait for revision 1. It comes by itself from a cluster, or from the store behind a read-only server.
-        // Here it would have to come from a client, which may be waiting for its watch.
-        if self.serves == Serves::Writes && self.barrier.is_none() && hub.revision() == 0 {
+        // Watches wait for revision 1. Here it would have to come from a client, which may be waiting for its watch.
+        if self.serves == Serves::Writes && hub.revision() == 0 {
             return Err(Refusal::AtRevisionZero);
         }
         Ok(())

@@ -114,7 +114,7 @@ impl<S: Store> Etcd<S> {
     /// # Errors
     /// - At once, if the hub's builder never got a [`start_revision`](kvwatch::Builder::start_revision). Its revisions would
     ///   start over at each restart, and clients would miss changes.
-    /// - At once, if a store from [`builder`](Self::builder) is at revision 0, and has no barrier.
+    /// - At once, if a store from [`builder`](Self::builder) is at revision 0.
     /// - If the hub ends with [`EndReason::Failed`] or [`EndReason::PublisherPanicked`].
     pub async fn serve_on<F, T>(
         mut self,
@@ -127,7 +127,9 @@ impl<S: Store> Etcd<S> {
         F: Future<Output = io::Result<T>> + Send + 'static,
         T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        self.check_revisions().map_err(io::Error::other)?;
+        // As text, because `main` and `unwrap` print an error's `Debug` form.
+        self.check_revisions()
+            .map_err(|refusal| io::Error::other(refusal.to_string()))?;
         let address = listener.local_addr()?;
         let (asks_for_logins, _) = self.users.state();
         if !address.ip().is_loopback() && !asks_for_logins {

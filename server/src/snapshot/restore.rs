@@ -30,6 +30,9 @@ use crate::store::tables::{
     failed, insert_version,
 };
 
+const BEHIND_SNAPSHOT: &str = "the snapshot's revision is ahead of the clock. Either the clock is wrong, or an earlier \
+    restore has raised the revision, for which the changelog gives a value of N. Set the clock";
+
 /// How to restore a snapshot.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Options {
@@ -100,15 +103,11 @@ fn next_revision(
     }
     let problem = match clock {
         Ok(clock) if clock > last => return Ok(clock),
-        Ok(clock) => {
-            format!("the clock's revision {clock} is not above the snapshot's: check the clock")
-        }
+        Ok(_) => BEHIND_SNAPSHOT.to_owned(),
         Err(error) => error.to_string(),
     };
-    Err(format!(
-        "{problem}, or pass --bump-revision N, so that {last} + N is at least the highest revision that any client has seen"
-    )
-    .into())
+    let goal = "is well above every revision that clients have seen";
+    Err(format!("{problem}, or pass --bump-revision N, so that {last} + N {goal}").into())
 }
 
 /// Fills a new data file, which continues at `revision`. Returns the number of keys.

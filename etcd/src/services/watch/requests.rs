@@ -122,12 +122,13 @@ impl<H: Host> WatchStream<H> {
         }
     }
 
-    /// Postpones a watch "from now on" until the hub has left revision 0. It then gets every event.
+    /// Postpones a watch "from now on" until the hub has left revision 0. It then starts at revision 1, and ends as
+    /// compacted if the hub's history lacks that revision.
     ///
     /// A client resumes at the revision of its confirmation. If that were 0, it would ask for "from now on" again, and
     /// miss the events in between.
     fn create_at_first_revision(&mut self, mut request: WatchCreateRequest) {
-        tracing::info!("a watch waits for the hub's first revision");
+        tracing::warn!("a watch waits for the hub's first revision: start a new store at 1");
         request.start_revision = 1;
         // If the hub ends first, the creation of the watch reports that.
         let reached = self.history.hub.wait_for_async(1);

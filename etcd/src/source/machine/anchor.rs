@@ -78,6 +78,9 @@ impl Machine {
             // in place of the anchor.
             self.compacted = compacted;
             self.state = State::Verifying;
+        } else if compacted == self.probed + 1 {
+            // A kvwatch hub without earlier events names its next revision, which cannot be read until somebody writes.
+            self.list_at(self.probed, None);
         } else {
             // Unseen events may be gone. List at the oldest revision that etcd still has, so that the watch can
             // deliver all later events one by one.
