@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use kvwatch::mirror::{Snapshot, SnapshotRequest};
 use kvwatch::source::{Sink, Source};
-use kvwatch::{Builder, EventRef, Mirror, Selector};
+use kvwatch::{Builder, Change, EventRef, Mirror, Selector};
 use kvwatch_etcd::wire::etcdserverpb::{StatusRequest, WatchCreateRequest};
 use kvwatch_etcd::wire::mvccpb::Event;
 use kvwatch_etcd::{
@@ -196,7 +196,7 @@ async fn source_follows_a_restart_without_a_write() {
         tokio::spawn(etcd.serve_on(listener, async |stream| Ok(stream), pending(), HANG));
         (publisher, address)
     };
-    let (_first, address) = start(10, "old").await;
+    let (mut first, address) = start(10, "old").await;
     let mut link = Link::to(&address).await;
     let source = patient_source([format!("http://{}", link.address())]).everything();
     let (_hub, handle, driver) = source.connect().await.unwrap();
@@ -209,12 +209,15 @@ async fn source_follows_a_restart_without_a_write() {
             .is_some_and(|view| view.get("k").unwrap() == value)
     };
     eventually("the mirror has loaded", || has("old"));
+    // The source resumes its watch at this event.
+    first.publish(Change::put("k", "last")).unwrap();
+    eventually("the source watches", || has("last"));
 
     let (mut second, address) = start(1000, "new").await;
     link.refuse().await;
     link.redirect(&address).await;
     eventually("the mirror has the new state", || has("new"));
-    second.publish(kvwatch::Change::put("k", "later")).unwrap();
+    second.publish(Change::put("k", "later")).unwrap();
     eventually("the source watches again", || has("later"));
 }
 
