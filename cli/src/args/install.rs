@@ -147,6 +147,9 @@ pub(crate) struct Remove {
     /// Remove only the triggers of this table. May be repeated
     #[arg(long = "table", value_name = "NAME")]
     pub(crate) tables: Vec<String>,
+    /// For SQLite: confirm that the columns which `install --columns` hides become visible
+    #[arg(long)]
+    pub(crate) forget_columns: bool,
     /// For PostgreSQL: print the SQL for a migration, and do not connect
     #[arg(long)]
     pub(crate) sql: bool,
