@@ -38,6 +38,9 @@ pub(crate) fn probe(database: &Path, slot: &str, columns: &[KeyColumns]) -> Resu
 
 pub(crate) fn remove(args: &Remove) -> Result<(), Error> {
     match connection(&args.file) {
+        Some(_) if args.forget_columns => {
+            Err("--forget-columns is for SQLite: leave it out".into())
+        }
         Some(connection) => postgres::remove(connection, args),
         None if args.sql => Err(SQL_IS_FOR_POSTGRES.into()),
         None if args.slot.is_some() => Err(SLOT_IS_FOR_POSTGRES.into()),

@@ -79,7 +79,7 @@ class SqliteTest(PositionTest):
         tail = self.tail(self.file)
         self.sql("INSERT INTO users VALUES(1, 'ann', 'secret')")
         self.assertEqual(tail.json("row"), ({"id": 1, "name": "ann"},))
-        for tables in [[], ["--table", "settings"]]:
+        for tables in [["--forget-columns"], ["--table", "settings"]]:
             self.assertIn("stop it first", self.kvwatch("remove", self.file, *tables, status=1))
         self.assertEqual(tail.terminate(), 0)
         self.assertIn("still logged: users", self.kvwatch("remove", self.file, "--table", "settings"))
@@ -88,7 +88,7 @@ class SqliteTest(PositionTest):
         self.sql("DROP TRIGGER kvwatch_insert_users")
         self.assertIn("triggers are missing", self.kvwatch("status", self.file))
         self.assertIn("users: logged, with the columns id, name\n", self.kvwatch("install", self.file))
-        self.kvwatch("remove", self.file)
+        self.kvwatch("remove", self.file, "--forget-columns")
         self.assertEqual((self.sql("SELECT sql FROM sqlite_master"), os.listdir(self.directory)), (schema, [self.file.name]))
 
     def test_position_resumes_after_signals_and_kills(self):
@@ -151,9 +151,26 @@ class SqliteTest(PositionTest):
         self.sql("DROP TRIGGER kvwatch_insert_users")
         self.assertIn("perhaps renamed", self.kvwatch("tail", self.file, "--table", "people", status=1))
         self.kvwatch("install", self.file, "--table", "people", "--columns", "id,name")
-        self.assertIn("users: forgot the choice of columns", self.kvwatch("remove", self.file, "--table", "users"))
+        self.assertIn("users: forgot the choice of columns", self.kvwatch("remove", self.file, "--table", "users", "--forget-columns"))
         tail = self.tail(self.file, "--table", "people", "--state")
         self.assertEqual([tail.json("row")[0] for _ in range(2)], [None, {"id": 1, "name": "ann"}])
+
+    def test_remove_keeps_hidden_columns_until_confirmed(self):
+        self.sql("INSERT INTO users VALUES(1, 'ann', 'secret')")
+        backup = self.directory / "backup"
+        self.copy(self.file, backup)
+        self.kvwatch("install", self.file, "--table", "settings")
+        self.kvwatch("install", self.file, "--table", "users", "--columns", "name")
+        read = ["tail", self.file, "--table", "users", "--once"]
+        for tables in [[], ["--table", "USERS"], ["--table", "users", "--table", "settings"]]:
+            self.assertRegex(self.kvwatch("remove", self.file, *tables, status=1), "`users`.*--forget-columns")
+            self.assertNotIn("secret", self.kvwatch(*read))
+        self.assertIn("settings: logged", self.kvwatch("status", self.file))
+        # Only the file beside the database now has the choice.
+        self.copy(backup, self.file)
+        self.assertIn("--forget-columns", self.kvwatch("remove", self.file, status=1))
+        self.kvwatch("remove", self.file, "--forget-columns")
+        self.assertIn("secret", self.kvwatch(*read))
 
     def test_dropping_a_column_keeps_unread_changes(self):
         self.assertIn("install --columns", self.kvwatch("install", self.file, "--table", "users"))
@@ -179,7 +196,7 @@ class SqliteTest(PositionTest):
             while tail.json("key") != (f"users/{key + 1}",):
                 pass
             self.assertEqual(tail.terminate(), 0)
-        self.assertRegex(self.kvwatch("remove", self.file), "has not read\nusers: forgot the choice")
+        self.assertRegex(self.kvwatch("remove", self.file, "--forget-columns"), "has not read\nusers: forgot the choice")
 
     def test_a_restore_brings_a_reset_and_the_state(self):
         self.kvwatch("install", self.file, "--table", "settings")

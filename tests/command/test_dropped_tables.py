@@ -76,14 +76,14 @@ class DroppedTableTest(CommandTest):
         install = ["install", self.file, "--table", "people", "--columns", "name"]
         self.assertIn("need a restart", self.kvwatch(*install))
         self.assertNotIn("need a restart", self.kvwatch(*install))
-        self.kvwatch("remove", self.file, "--table", "users")
+        self.kvwatch("remove", self.file, "--table", "users", "--forget-columns")
         self.assertRegex(self.once(*flags, status=1), "name a new file.*still exist")
         self.assertRegex(self.once(*flags, "--table", "settings"), '"put".*settings/unread')
         self.assertIn('"row":{"id":1,"name":"ann"}', self.once("--state", "--position", self.directory / "new"))
 
     def test_a_reader_without_write_access_continues(self):
         # The read-only mode refuses chosen columns.
-        self.kvwatch("remove", self.file, "--table", "users")
+        self.kvwatch("remove", self.file, "--table", "users", "--forget-columns")
         self.kvwatch("install", self.file, "--table", "users")
         self.migrate(DROP)
         for file in self.directory.iterdir():

@@ -158,7 +158,7 @@ fn explain(path: &Path, tables: &[String], error: &SqliteError) -> Error {
         ),
         SqliteError::MaybeRenamed { missing, table } => format!(
             "table `{missing}` has chosen columns and is missing, so `{table}` may be its new name: choose the \
-             columns with --columns, or give the choice up with `kvwatch remove {file} --table {}`",
+             columns with --columns, or give the choice up with `kvwatch remove {file} --table {} --forget-columns`",
             quote(missing)
         ),
         SqliteError::InUse => {

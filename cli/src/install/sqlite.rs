@@ -1,5 +1,6 @@
 //! `install`, `status` and `remove` for SQLite.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
@@ -181,9 +182,27 @@ pub(super) fn remove(args: &Remove) -> Result<(), Error> {
     if !database.status.is_installed && database.status.chosen.is_empty() {
         return print(&format!("{file}: not installed, so nothing was removed"));
     }
+    let removes_all = args.tables.is_empty() || kept.is_empty();
+    // These include the choices that only the file beside the database has, as after a restore.
+    let mut forgotten = BTreeSet::from_iter(database.status.chosen.iter().map(String::as_str));
+    forgotten.retain(|table| {
+        removes_all
+            || args
+                .tables
+                .iter()
+                .any(|name| name.eq_ignore_ascii_case(table))
+    });
+    if !forgotten.is_empty() && !args.forget_columns {
+        return Err(format!(
+            "{file}: nothing was removed, because tail and serve would then show the columns of `{}` that `install \
+             --columns` hides: give those commands their own --columns, and confirm with --forget-columns",
+            Vec::from_iter(forgotten).join("`, `")
+        )
+        .into());
+    }
     let explain = |error| database.explain(&error);
     let watched = Watched::open(&args.file).map_err(explain)?;
-    if args.tables.is_empty() || kept.is_empty() {
+    if removes_all {
         watched.remove().map_err(explain)?;
         print(&format!(
             "{file}: removed all triggers and the log, with any changes that a stopped `tail --position` has not read"

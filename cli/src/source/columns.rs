@@ -74,8 +74,8 @@ pub(super) fn refuse_renamed(database: &Database<'_>, tables: &[String]) -> Resu
         let file = quote(database.path.display());
         return Err(format!(
             "table `{old}` has chosen columns and {fate}, and the read-only mode would show all columns: choose them \
-             again with `kvwatch install {file} --table {new} --columns {}`. `kvwatch remove {file} --table {}` \
-             forgets the old choice",
+             again with `kvwatch install {file} --table {new} --columns {}`. `kvwatch remove {file} --table {} \
+             --forget-columns` forgets the old choice",
             quote(columns.join(",")),
             quote(old)
         )
