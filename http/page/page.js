@@ -18,7 +18,7 @@ const OVERDUE = 5000;
 const LATE = 10_000;
 // The wait for the next letter of a prefix.
 const TYPING = 200;
-// The most tables in the hint for a search without a table.
+// The most links in the hint for a search without a result.
 const SUGGESTIONS = 3;
 
 const table = new Table();
@@ -111,11 +111,29 @@ function count() {
   element("count").textContent = `${shown} ${table.size === 1 ? "key" : "keys"}`;
   const lacksTable = hasRows && shownPrefix !== "" && !tables.some((start) => start.startsWith(shownPrefix) || shownPrefix.startsWith(start));
   if (table.size === 0 && lacksTable) {
-    const links = tables.slice(0, SUGGESTIONS).flatMap((start, nth) => [nth === 0 ? " Try " : " or ", link(start + shownPrefix)]);
-    hint("The search matches the start of a key, which is table/key.", ...links);
+    hint("The search matches the start of a key, which is table/key.", ...suggest(tables.map((start) => start + shownPrefix)));
+  } else if (table.size === 0 && hasRows && spellings(shownPrefix).length > 0) {
+    hint("In a key, text that looks like a number has quotes, a comma in text is %2C, and % is %25.", ...suggest(spellings(shownPrefix)));
   } else {
     hint();
   }
+}
+
+/** @param {string[]} prefixes */
+const suggest = (prefixes) => prefixes.slice(0, SUGGESTIONS).flatMap((start, nth) => [nth === 0 ? " Try " : " or ", link(start)]);
+
+/**
+ * Returns the keys that a search may mean if its columns are text. The page does not know their types.
+ * @param {string} search
+ */
+function spellings(search) {
+  const start = search.slice(0, search.indexOf("/") + 1);
+  const columns = search.slice(start.length).split(",");
+  /** @param {string} text */
+  const spell = (text) => (/^(-?(0|[1-9]\d*)(\.\d+)?|NULL)$/.test(text) ? `'${text}'` : text.replace(/%(?!2[5C])/g, "%25").replaceAll(",", "%2C"));
+  // The search is one text, or several texts, or a text before other columns.
+  const meanings = [[spell(columns.join())], columns.map(spell), [spell(columns[0]), ...columns.slice(1)]];
+  return [...new Set(meanings.map((meaning) => start + meaning.join()))].filter((key) => start && key !== search);
 }
 
 /** @param {string[]} prefixes */

@@ -1,8 +1,11 @@
 // The latest changes, newest first. A key that changes very quickly appears less often than it changes.
 
+import { SHOWN } from "./columns.js";
 import { cut, element, show } from "./text.js";
 
 const MOST = 50;
+// Values have a character for each byte.
+const ELLIPSIS = String.fromCharCode(...new TextEncoder().encode("…"));
 // The time between two redraws, in milliseconds.
 const PAUSE = 250;
 
@@ -10,13 +13,23 @@ const PAUSE = 250;
 let latest = [];
 let timer = 0;
 
+/**
+ * Returns the start of a value, with a mark if more follows.
+ * @param {string} value
+ * @param {number} [omitted] The number of columns that the server has left out.
+ */
+function start(value, omitted = 0) {
+  const shown = cut(value, SHOWN);
+  return shown === value && omitted === 0 ? value : shown + ELLIPSIS;
+}
+
 function draw() {
   timer = 0;
-  const lines = latest.map(({ change: [key, value], time }) => {
+  const lines = latest.map(({ change: [key, value, , , , omitted], time }) => {
     const [line, ...cells] = ["li", "time", "div", "div"].map((tag) => document.createElement(tag));
     cells[0].textContent = time.toLocaleTimeString();
     show(cells[1], key);
-    show(cells[2], value === undefined ? "deleted" : cut(value, 160));
+    show(cells[2], value === undefined ? "deleted" : start(value, omitted));
     cells[2].className = value === undefined ? "late" : "quiet";
     line.append(...cells);
     return line;

@@ -139,6 +139,14 @@ class RowsTest(test_page.BrowserTest, CommandTest):
         note = self.browser.execute_script("return getComputedStyle(document.getElementById('recent'), '::before').content")
         self.assertIn("as they arrive", note)
 
+    def test_recent_changes_mark_a_cut(self):
+        self.open()
+        self.sql("UPDATE items SET body = ?, qty = 1234567", "x" * 118)
+        self.set("theme", "light")
+        self.wait(lambda: len(self.texts("#recent li")) == 2)
+        whole, cut = self.texts("#recent div:last-child")
+        self.assertEqual([whole[-8:], cut[-10:]], ['"light"}', '"qty":123…'])
+
     def test_null_differs_from_text(self):
         self.sql("UPDATE items SET name = NULL, body = 'null', qty = 'NULL'")
         self.open(prefix="items/")
@@ -259,6 +267,19 @@ class RowsTest(test_page.BrowserTest, CommandTest):
         # The page has none of these rows.
         self.sql("DELETE FROM items WHERE id BETWEEN 60000 AND 99999")
         self.wait(lambda: self.text("count") == "the first 50,000 of 80,000")
+
+    def test_a_search_for_text_gets_its_spelling(self):
+        self.set("7", "seven")
+        self.set("Doe, J.", "comma")
+        self.open()
+        for search, key in [("settings/7", "settings/'7'"), ("settings/Doe, J.", "settings/Doe%2C J.")]:
+            field = self.browser.find_element(By.ID, "prefix")
+            field.clear()
+            field.send_keys(search)
+            self.wait(lambda key=key: f"Try {key}" in self.text("hint"))
+            self.browser.find_element(By.LINK_TEXT, key).click()
+            self.wait(lambda key=key: self.texts(KEYS) == [key])
+            self.assertEqual(self.text("hint"), "")
 
     def test_a_search_without_a_table_gets_a_hint(self):
         self.sql("INSERT INTO items(id) VALUES(12345)")
