@@ -361,7 +361,7 @@ export class LiveMap<T = Bytes, Typed extends boolean = boolean> extends LiveMap
      * Replaces the map's selectors. It shows its old rows until the new ones are complete, and loads only those that it lacks.
      *
      * Resolves once the map and its tables' snapshots have the rows of this call, or of a later one. If the server refuses
-     * the selectors, it rejects, and the map keeps its old ones.
+     * the selectors, or has no rule for one of their tables, it rejects, and the map keeps its old ones.
      *
      * If the token function fails, the rows are those of the previous token. The map then sets `error`, and asks until it has a token.
      * @param {string | Selector | readonly (string | Selector)[]} selectors A string is the name of a table.

@@ -571,8 +571,9 @@ function setOrDelete(rows, id, row) {
 }
 
 const SELECTOR_OPTIONS = ["key", "prefix", "range", "table", "where", "last"];
-const MAP_OPTIONS = [...SELECTOR_OPTIONS, "prev", "token", "credentials", "background"];
-const WATCH_OPTIONS = [...MAP_OPTIONS, "state", "after", "signal", "onStatus", "onFreshness"];
+const COMMON_OPTIONS = [...SELECTOR_OPTIONS, "prev", "token", "credentials", "background"];
+const MAP_OPTIONS = [...COMMON_OPTIONS, "parse", "typed"];
+const WATCH_OPTIONS = [...COMMON_OPTIONS, "state", "after", "signal", "onStatus", "onFreshness"];
 
 /** @param {string} message */
 const warn = (message) => console.warn(`kvwatch: ${message}`);
@@ -603,17 +604,22 @@ function parseUrl(url) {
 }
 
 /**
- * Warns about unknown options, and returns the known ones.
+ * Refuses the options that would be ignored, because the watch would then have all rows, or those of a visitor.
  * @param {Options} options
  * @param {string[]} known
- * @returns {Options}
  */
 function checkOptions(options, known) {
-  const entries = Object.entries(options);
-  for (const [name] of entries.filter(([name, value]) => value !== undefined && !known.includes(name))) {
-    warn(`the option "${name}" is ignored: use ${known.join(", ")}`);
+  const refusal = (/** @type {string} */ mistake) => new TypeError(`${mistake}. The options are ${known.join(", ")}`);
+  for (const [name, value] of Object.entries(options).filter(([, value]) => value !== undefined)) {
+    if (!known.includes(name)) {
+      throw refusal(`the option "${name}" is unknown`);
+    }
+    const isEmpty = ["key", "prefix"].includes(name) ? value === null : !value;
+    if (isEmpty && SELECTOR_OPTIONS.includes(name) && name !== "last") {
+      throw refusal(`the option "${name}" is ${JSON.stringify(value)}: wait for its value, or leave it out`);
+    }
   }
-  return Object.fromEntries(entries.filter(([name]) => known.includes(name)));
+  return options;
 }
 
 /** @param {Selector} selector */
@@ -1315,16 +1321,34 @@ class Selection {
     this.keys = selectors.flatMap(encodeKeys);
     /** The parameters that must be in the URL. */
     this.rows = selectors.flatMap(encodeRows);
+    /** The selectors that name a table. */
+    this.tables = selectors.filter(({ table }) => table);
     this.after = after;
   }
 
   withoutPosition() {
-    return Object.assign(new Selection([]), { keys: this.keys, rows: this.rows, isReload: true });
+    return Object.assign(new Selection([]), { keys: this.keys, rows: this.rows, tables: this.tables, isReload: true });
   }
 
   /** @param {Selection} other */
   equals(other) {
     return `${[this.keys, this.rows]}` === `${[other.keys, other.rows]}`;
+  }
+
+  /**
+   * Returns a table that has none of the keys in a `hello`.
+   * @param {string} keys
+   */
+  findUnlisted(keys) {
+    if (!keys.split("&").every((part) => /^prefix=[^/]+\/$/.test(part))) {
+      return undefined;
+    }
+    const prefixes = new URLSearchParams(keys).getAll("prefix");
+    const loosely = (/** @type {string} */ prefix) => prefix.toLowerCase().replace(/^.*\.|"/g, "");
+    return this.tables.find(({ table = "", where, last }) => {
+      const own = tablePrefix(table);
+      return where || last ? !prefixes.map(loosely).includes(loosely(own)) : !prefixes.includes(own);
+    })?.table;
   }
 
   /**
@@ -1410,6 +1434,15 @@ class Selections extends EventTarget {
       this.dispatchEvent(new Event("select"));
     }
     return new Promise((resolve, reject) => this.#calls.push({ number, selection: this.wanted(), resolve, reject }));
+  }
+
+  /**
+   * Whether a call of `select` waits for the first rows of a selection. Only then are its tables checked, so that an open
+   * page survives a change of the rules.
+   * @param {Selection} selection
+   */
+  isNew(selection) {
+    return selection !== this.#shown && this.#calls.some((call) => call.selection.equals(selection));
   }
 
   get needsToken() {
@@ -2090,6 +2123,7 @@ class Connection {
   #messages;
   /** @type {number | undefined} */
   #heartbeat;
+  #checksTables = false;
 
   /** @param {Session} session */
   constructor(session) {
@@ -2115,7 +2149,7 @@ class Connection {
   async #request({ token, calls }) {
     const session = this.#session;
     const { endpoint, options, resume, tokens } = session;
-    const { keys, rows, after, window } = this.selection;
+    const { keys, rows, tables, after, window } = this.selection;
     const { parameters = [], offer } = resume?.begin(this === session.successor, session.mayWait, calls) ?? {};
     this.offer = offer;
     this.window = window;
@@ -2124,6 +2158,10 @@ class Connection {
     }
     if (window) {
       parameters.push(`window=${percentEncode(window)}`);
+    }
+    this.#checksTables = tables.length > 0 && session.selections.isNew(this.selection);
+    if (this.#checksTables) {
+      parameters.push("_keys=true");
     }
     const encoded = {
       inUrl: !token && tokens.hasLoggedIn ? [...rows, "_visitor=false"] : rows,
@@ -2145,9 +2183,13 @@ class Connection {
       throw new Error("the connection was closed");
     }
     if (message.name === "hello") {
-      const { heartbeat, visitor } = JSON.parse(message.data);
+      const { heartbeat, visitor, keys } = JSON.parse(message.data);
       if (visitor && this.credential?.token) {
         throw new Error("the token has not reached the server: does a proxy or a redirect drop the header Authorization?");
+      }
+      const unlisted = this.#checksTables && keys && !visitor && this.selection.findUnlisted(keys);
+      if (unlisted) {
+        throw new RefusedError(`no rule grants the table "${unlisted}": check its name`, 403, "forbidden");
       }
       this.#heartbeat = heartbeat;
     }
@@ -3429,11 +3471,13 @@ class LiveMap extends ChangeTarget {
   /**
    * @param {string | URL} url
    * @param {Options & { parse?: (value: Bytes) => T, typed?: boolean }} [options]
+   * @throws {TypeError} If an option is unknown, or a selector is `null`.
    */
   constructor(url, { typed = false, parse = typed ? parseRow : (value) => /** @type {T} */ (value), ...options } = {}) {
     super();
+    checkOptions(options, MAP_OPTIONS);
     this.#content = new Content(parse, typed);
-    this.#selections = new Selections({ ...options, after: undefined }, () => this.#tables?.publish());
+    this.#selections = new Selections(options, () => this.#tables?.publish());
     this.#selections.fallback.addEventListener("change", () => this.#publishStatus(this.status));
     this.subscribe = this.subscribe.bind(this);
     this.getSnapshot = this.getSnapshot.bind(this);
@@ -3457,7 +3501,7 @@ class LiveMap extends ChangeTarget {
     const resume = new Resume(this.#content, this.#syncs, this.#selections);
     await Promise.resolve();
     try {
-      for await (const update of reconnect(url, { ...checkOptions(options, MAP_OPTIONS), state: true, signal, onStatus, onFreshness }, resume)) {
+      for await (const update of reconnect(url, { ...options, state: true, signal, onStatus, onFreshness }, resume)) {
         this.#apply(update);
       }
     } catch (error) {
@@ -3637,7 +3681,7 @@ class LiveMap extends ChangeTarget {
    * Replaces the map's selectors. It shows its old rows until the new ones are complete, and loads only those that it lacks.
    *
    * Resolves once the map and its tables' snapshots have the rows of this call, or of a later one. If the server refuses
-   * the selectors, it rejects, and the map keeps its old ones.
+   * the selectors, or has no rule for one of their tables, it rejects, and the map keeps its old ones.
    *
    * If the token function fails, the rows are those of the previous token. The map then sets `error`, and asks until it has a token.
    * @param {string | Selector | readonly (string | Selector)[]} selectors A string is the name of a table.

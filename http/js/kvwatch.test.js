@@ -117,11 +117,26 @@ test("warns about input that selects nothing, and continues", async (t) => {
     return text;
   };
   assert.match(await warnings("", { table: "t", where: { id: undefined } }), /"id".*undefined/);
-  assert.match(await warnings("", { after: "e-1" }), /"after"/);
   assert.match(await warnings("?prefix=a", {}), /query.*prefix/);
   assert.match(await warnings("", { range: ["a", "b"] }), /from/);
   assert.match(await warnings("", { prefix: 7 }), /string/);
   assert.equal(await warnings("", { prefix: "a", key: [Uint8Array.of(1)], range: { from: "" }, parse: String }), "");
+});
+
+test("refuses unknown options and empty selectors", async (t) => {
+  const { url, requests } = await serve(t, stay(hello() + state(1)));
+  const map = new LiveMap(url, { table: undefined, filter: undefined, token: null, prefix: "" });
+  t.after(() => map.close());
+  await map.ready;
+  const unknown = [{ filter: { id: 1 } }, { tabel: "a" }, { getToken: () => "token" }];
+  for (const options of [...unknown, { table: null }, { table: "" }, { where: null, table: "a" }, { key: null }, { range: null }]) {
+    const mistake = { name: "TypeError", message: new RegExp(`"${Object.keys(options)[0]}".*key, prefix, range, table, where`) };
+    assert.throws(() => new LiveMap(url, options).close(), mistake);
+    await assert.rejects(take(1, watch(url, options)), mistake);
+    await assert.rejects(map.select({ prefix: "a", ...options }), mistake);
+  }
+  assert.throws(() => new LiveMap(url, { after: "e-1" }).close(), /"after".*token.*typed/);
+  assert.deepEqual([requests.length, map.status], [1, "live"]);
 });
 
 test("refuses where without a table", async (t) => {

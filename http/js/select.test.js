@@ -37,6 +37,38 @@ test("select shows the old rows, and keeps them", async (t) => {
   assert.deepEqual([asked(), map.size, getSnapshot().rows], [["", "moved digests"], ROWS.length + 1, [1]]);
 });
 
+const listing = (keys, fields) => greet(2, { keys, ...fields });
+
+test("select rejects a table without a rule", async (t) => {
+  for (const typo of ["b", "A", { table: "b", last: 5 }]) {
+    const { map, requests } = await open(t, stay(hello() + state(1, put("a/1", "1"))), stay(listing("prefix=a/") + state(2)), stay(hello("e-1") + changes(3)));
+    await assert.rejects(map.select(["a", typo]), { status: 403, message: new RegExp(`"${typo.table ?? typo}"`) });
+    await until(map, () => map.bookmark === "e-3");
+    assert.deepEqual([map.size, map.status, sent(requests, "_keys")], [1, "live", [undefined, "true", undefined]]);
+  }
+});
+
+test("select accepts the tables that may have rows", async (t) => {
+  for (const [greeting, selectors] of [
+    [listing("prefix=a%20b/&prefix=shop.items/"), ["a b", { table: '"Items"', last: 5 }]],
+    [listing("prefix=a/", { visitor: true }), ["a", "b"]],
+    [listing("prefix="), "b"],
+    [hello(), "b"],
+  ]) {
+    const { url } = await serve(t, stay(greeting + state(2)));
+    const map = new LiveMap(url);
+    t.after(() => map.close());
+    await map.select(selectors);
+  }
+});
+
+test("an open map outlasts the rule of its table", async (t) => {
+  const { map } = await start(t, cut(listing("prefix=a/&prefix=b/") + state(2)), stay(listing("prefix=a/") + state(9)), LAST);
+  await map.select(["a", "b"]);
+  await until(map, () => map.bookmark === "e-9");
+  assert.equal(map.status, "live");
+});
+
 test("the newest select settles the earlier ones", async (t) => {
   const [first, second] = [held(hello()), held(hello())];
   const { map, requests } = await open(t, stay(EMPTY), first, second);

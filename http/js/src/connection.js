@@ -1,7 +1,7 @@
 // One request of a watch, and the messages of its response.
 
 import { percentEncode } from "./bytes.js";
-import { request } from "./request.js";
+import { RefusedError, request } from "./request.js";
 import { messages } from "./sse.js";
 import { StreamClock } from "./status.js";
 import { startTimer, unlessAborted } from "./wait.js";
@@ -30,6 +30,7 @@ export class Connection {
   #messages;
   /** @type {number | undefined} */
   #heartbeat;
+  #checksTables = false;
 
   /** @param {Session} session */
   constructor(session) {
@@ -56,7 +57,7 @@ export class Connection {
   async #request({ token, calls }) {
     const session = this.#session;
     const { endpoint, options, resume, tokens } = session;
-    const { keys, rows, after, window } = this.selection;
+    const { keys, rows, tables, after, window } = this.selection;
     const { parameters = [], offer } = resume?.begin(this === session.successor, session.mayWait, calls) ?? {};
     this.offer = offer;
     this.window = window;
@@ -65,6 +66,10 @@ export class Connection {
     }
     if (window) {
       parameters.push(`window=${percentEncode(window)}`);
+    }
+    this.#checksTables = tables.length > 0 && session.selections.isNew(this.selection);
+    if (this.#checksTables) {
+      parameters.push("_keys=true");
     }
     const encoded = {
       // Login libraries also return no token when they fail, which must not turn a user into a visitor.
@@ -87,9 +92,14 @@ export class Connection {
       throw new Error("the connection was closed");
     }
     if (message.name === "hello") {
-      const { heartbeat, visitor } = JSON.parse(message.data);
+      const { heartbeat, visitor, keys } = JSON.parse(message.data);
       if (visitor && this.credential?.token) {
         throw new Error("the token has not reached the server: does a proxy or a redirect drop the header Authorization?");
+      }
+      // A visitor learns only the public tables, and may select private ones before her login.
+      const unlisted = this.#checksTables && keys && !visitor && this.selection.findUnlisted(keys);
+      if (unlisted) {
+        throw new RefusedError(`no rule grants the table "${unlisted}": check its name`, 403, "forbidden");
       }
       this.#heartbeat = heartbeat;
     }

@@ -98,11 +98,13 @@ export class LiveMap extends ChangeTarget {
   /**
    * @param {string | URL} url
    * @param {Options & { parse?: (value: Bytes) => T, typed?: boolean }} [options]
+   * @throws {TypeError} If an option is unknown, or a selector is `null`.
    */
   constructor(url, { typed = false, parse = typed ? parseRow : (value) => /** @type {T} */ (value), ...options } = {}) {
     super();
+    checkOptions(options, MAP_OPTIONS);
     this.#content = new Content(parse, typed);
-    this.#selections = new Selections({ ...options, after: undefined }, () => this.#tables?.publish());
+    this.#selections = new Selections(options, () => this.#tables?.publish());
     this.#selections.fallback.addEventListener("change", () => this.#publishStatus(this.status));
     this.subscribe = this.subscribe.bind(this);
     this.getSnapshot = this.getSnapshot.bind(this);
@@ -128,7 +130,7 @@ export class LiveMap extends ChangeTarget {
     // The caller can add its listeners first.
     await Promise.resolve();
     try {
-      for await (const update of reconnect(url, { ...checkOptions(options, MAP_OPTIONS), state: true, signal, onStatus, onFreshness }, resume)) {
+      for await (const update of reconnect(url, { ...options, state: true, signal, onStatus, onFreshness }, resume)) {
         this.#apply(update);
       }
     } catch (error) {
@@ -311,7 +313,7 @@ export class LiveMap extends ChangeTarget {
    * Replaces the map's selectors. It shows its old rows until the new ones are complete, and loads only those that it lacks.
    *
    * Resolves once the map and its tables' snapshots have the rows of this call, or of a later one. If the server refuses
-   * the selectors, it rejects, and the map keeps its old ones.
+   * the selectors, or has no rule for one of their tables, it rejects, and the map keeps its old ones.
    *
    * If the token function fails, the rows are those of the previous token. The map then sets `error`, and asks until it has a token.
    * @param {string | Selector | readonly (string | Selector)[]} selectors A string is the name of a table.

@@ -5,8 +5,9 @@ import { tablePrefix } from "./keys.js";
 /** @import { Bytes, Options, Selector, Where } from "./types.js" */
 
 export const SELECTOR_OPTIONS = ["key", "prefix", "range", "table", "where", "last"];
-export const MAP_OPTIONS = [...SELECTOR_OPTIONS, "prev", "token", "credentials", "background"];
-export const WATCH_OPTIONS = [...MAP_OPTIONS, "state", "after", "signal", "onStatus", "onFreshness"];
+const COMMON_OPTIONS = [...SELECTOR_OPTIONS, "prev", "token", "credentials", "background"];
+export const MAP_OPTIONS = [...COMMON_OPTIONS, "parse", "typed"];
+export const WATCH_OPTIONS = [...COMMON_OPTIONS, "state", "after", "signal", "onStatus", "onFreshness"];
 
 /** @param {string} message */
 const warn = (message) => console.warn(`kvwatch: ${message}`);
@@ -37,17 +38,23 @@ function parseUrl(url) {
 }
 
 /**
- * Warns about unknown options, and returns the known ones.
+ * Refuses the options that would be ignored, because the watch would then have all rows, or those of a visitor.
  * @param {Options} options
  * @param {string[]} known
- * @returns {Options}
  */
 export function checkOptions(options, known) {
-  const entries = Object.entries(options);
-  for (const [name] of entries.filter(([name, value]) => value !== undefined && !known.includes(name))) {
-    warn(`the option "${name}" is ignored: use ${known.join(", ")}`);
+  const refusal = (/** @type {string} */ mistake) => new TypeError(`${mistake}. The options are ${known.join(", ")}`);
+  for (const [name, value] of Object.entries(options).filter(([, value]) => value !== undefined)) {
+    if (!known.includes(name)) {
+      throw refusal(`the option "${name}" is unknown`);
+    }
+    // The empty text is a key, and the prefix of all keys.
+    const isEmpty = ["key", "prefix"].includes(name) ? value === null : !value;
+    if (isEmpty && SELECTOR_OPTIONS.includes(name) && name !== "last") {
+      throw refusal(`the option "${name}" is ${JSON.stringify(value)}: wait for its value, or leave it out`);
+    }
   }
-  return Object.fromEntries(entries.filter(([name]) => known.includes(name)));
+  return options;
 }
 
 /** @param {Selector} selector */

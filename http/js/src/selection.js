@@ -1,6 +1,7 @@
 // The keys that a watch asks for, and its position in them.
 
 import { Fallback } from "./fallback.js";
+import { tablePrefix } from "./keys.js";
 import { SELECTOR_OPTIONS, checkOptions, encodeKeys, encodeRows } from "./options.js";
 /** @import { Options, Selector } from "./types.js" */
 
@@ -23,16 +24,36 @@ export class Selection {
     this.keys = selectors.flatMap(encodeKeys);
     /** The parameters that must be in the URL. */
     this.rows = selectors.flatMap(encodeRows);
+    /** The selectors that name a table. */
+    this.tables = selectors.filter(({ table }) => table);
     this.after = after;
   }
 
   withoutPosition() {
-    return Object.assign(new Selection([]), { keys: this.keys, rows: this.rows, isReload: true });
+    return Object.assign(new Selection([]), { keys: this.keys, rows: this.rows, tables: this.tables, isReload: true });
   }
 
   /** @param {Selection} other */
   equals(other) {
     return `${[this.keys, this.rows]}` === `${[other.keys, other.rows]}`;
+  }
+
+  /**
+   * Returns a table that has none of the keys in a `hello`.
+   * @param {string} keys
+   */
+  findUnlisted(keys) {
+    // Only the rules of `kvwatch serve` are sure to list whole tables.
+    if (!keys.split("&").every((part) => /^prefix=[^/]+\/$/.test(part))) {
+      return undefined;
+    }
+    const prefixes = new URLSearchParams(keys).getAll("prefix");
+    // With `where` or `last`, the server finds the table as SQL does: in any case, and with or without its schema.
+    const loosely = (/** @type {string} */ prefix) => prefix.toLowerCase().replace(/^.*\.|"/g, "");
+    return this.tables.find(({ table = "", where, last }) => {
+      const own = tablePrefix(table);
+      return where || last ? !prefixes.map(loosely).includes(loosely(own)) : !prefixes.includes(own);
+    })?.table;
   }
 
   /**
@@ -120,6 +141,15 @@ export class Selections extends EventTarget {
       this.dispatchEvent(new Event("select"));
     }
     return new Promise((resolve, reject) => this.#calls.push({ number, selection: this.wanted(), resolve, reject }));
+  }
+
+  /**
+   * Whether a call of `select` waits for the first rows of a selection. Only then are its tables checked, so that an open
+   * page survives a change of the rules.
+   * @param {Selection} selection
+   */
+  isNew(selection) {
+    return selection !== this.#shown && this.#calls.some((call) => call.selection.equals(selection));
   }
 
   get needsToken() {

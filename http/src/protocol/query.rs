@@ -36,6 +36,8 @@ pub(crate) struct Query {
     pub(crate) have: Have,
     /// Set if the client wants the types of columns: the tag of those that it has.
     pub(crate) types: Option<String>,
+    /// Whether the client wants the keys that its lease announces, although it has selectors.
+    pub(crate) wants_announced: bool,
 }
 
 /// When a request waits for all earlier commits.
@@ -133,6 +135,7 @@ impl Query {
                 self.have = Have::parse(value).ok_or(rule)?;
             }
             b"_types" => self.types = Some(value.to_owned()),
+            b"_keys" => self.wants_announced = flag() == Ok(true),
             [b'_', ..] => {}
             _ => {
                 return Err(

@@ -219,14 +219,15 @@ impl Opening {
             keys: Some(grant.announced(&selection.watched).clone()),
             ..Query::default()
         };
+        let lacks_selectors = query.keys.is_none() && grant.terms.windows.is_none();
+        let names_keys = lacks_selectors || (query.wants_announced && grant.terms.lease.is_some());
         let hello = Hello {
             newest: hub.bookmark(),
             heartbeat: shared.heartbeat,
             has_state,
             liveness: (current.status.as_ref()).map_or(Liveness::Live, |status| status.liveness),
             lineage: query.lineage.then(Lineage::default),
-            keys: (query.keys.is_none() && grant.terms.windows.is_none())
-                .then(|| chosen().to_string()),
+            keys: names_keys.then(|| chosen().to_string()),
             is_visitor: grant.terms.is_visitor,
             hub: query.hub.is_some().then(|| shared.name_of(hub)),
             synced: current.synced,
