@@ -51,10 +51,16 @@ SIGN_UP = "INSERT INTO users VALUES (:user, :name, :email) ON CONFLICT DO NOTHIN
 # kvwatch only reads, so the application still checks who may write.
 MEMBERSHIP = "SELECT 1 FROM members WHERE project_id = :project AND user_id = :user"
 IS_MEMBER = f"EXISTS ({MEMBERSHIP})"
+# Without a member, nobody could ever see a project again.
+HAS_OTHERS = "EXISTS (SELECT 1 FROM members WHERE project_id = :project AND user_id <> :value)"
 ACTIONS = {
     "/create": ["INSERT INTO projects VALUES (:id, :value)", "INSERT INTO members VALUES (:id, :user)"],
     "/invite": [f"INSERT INTO members SELECT :project, :value WHERE {IS_MEMBER} ON CONFLICT DO NOTHING"],
-    "/remove": [f"DELETE FROM members WHERE project_id = :project AND user_id = :value AND {IS_MEMBER}"],
+    "/remove": [
+        # The update locks the project, so that two members cannot remove each other at the same time.
+        "UPDATE projects SET name = name WHERE id = :project",
+        f"DELETE FROM members WHERE project_id = :project AND user_id = :value AND {IS_MEMBER} AND {HAS_OTHERS}",
+    ],
     "/add": [f"INSERT INTO tasks SELECT :task, :project, :value WHERE {IS_MEMBER} ON CONFLICT DO NOTHING"],
     "/done": [f"DELETE FROM tasks WHERE project_id = :project AND id = :task AND {IS_MEMBER}"],
     "/post": ["INSERT INTO news VALUES (:id, :now, 'users', :value)"],
@@ -120,19 +126,23 @@ class Handler(BaseHTTPRequestHandler):
             return
         now = datetime.datetime.now(datetime.timezone.utc).isoformat(timespec="microseconds")  # noqa: UP017 (for Python before 3.11)
         parameters.update(user=user, id=uuid.uuid4().hex, now=now)
-        # A member's write may change nothing either, for example if a teammate has finished the same task.
-        if execute(self.options.database, statements, parameters) or execute(self.options.database, [MEMBERSHIP], parameters):
+        if execute(self.options.database, statements, parameters):
             self.respond("")
-        else:
+        elif not execute(self.options.database, [MEMBERSHIP], parameters):
             self.send_error(HTTPStatus.FORBIDDEN)
+        elif path == "/remove" and parameters["value"] == user:
+            self.respond("a project needs a member, and you are the last one", status=HTTPStatus.CONFLICT)
+        else:
+            # A member's write may change nothing either, for example if a teammate has finished the same task.
+            self.respond("")
 
     def route(self) -> tuple[str, str]:
         """Returns the path and the user, who is empty for a visitor. A real application takes the user from its session."""
         url = urllib.parse.urlsplit(self.path)
         return url.path, urllib.parse.parse_qs(url.query).get("user", [""])[0].strip().lower()
 
-    def respond(self, text: str, kind: str = "text/plain") -> None:
-        self.send_response(HTTPStatus.OK)
+    def respond(self, text: str, kind: str = "text/plain", status: HTTPStatus = HTTPStatus.OK) -> None:
+        self.send_response(status)
         self.send_header("content-type", f"{kind}; charset=utf-8")
         self.send_header("cache-control", "no-store")
         self.end_headers()
@@ -155,7 +165,9 @@ def main() -> None:
     origin = f"http://localhost:{server.server_port}"
     command = [
         shlex.join(["kvwatch", "serve", options.database, "--listen", urllib.parse.urlsplit(options.kvwatch).netloc]),
-        shlex.join(["--jwt-key-file", str(options.secret), "--jwt-audience", "todo", "--allow-origin", origin]),
+        shlex.join(["--jwt-key-file", str(options.secret), "--jwt-audience", "todo"]),
+        # To a browser, the two names of this machine are different origins.
+        f"--allow-origin {origin} --allow-origin http://127.0.0.1:{server.server_port}",
         *RULES,
     ]
     print(" \\\n  ".join(command))

@@ -3,6 +3,7 @@
 import contextlib
 import pathlib
 import shlex
+import signal
 import sqlite3
 import sys
 import time
@@ -197,6 +198,37 @@ class ExampleTest(CommandTest):
             field = self.enter(action, "Rake")
             eventually(lambda field=field: script("return document.querySelector('#error').textContent") and field.get_property("value") == "Rake")
         self.assertEqual(script("return document.querySelector('.tasks').textContent"), "")
+
+    def test_an_unsaved_task_looks_pending(self):
+        self.open_garden()
+        mark = "return getComputedStyle(document.querySelector('.tasks span'), '::after').content"
+        self.app.process.send_signal(signal.SIGSTOP)
+        self.enter("add", "Rake")
+        self.assertIn("saving", script(mark))
+        self.app.process.send_signal(signal.SIGCONT)
+        eventually(lambda: script(mark) == "none")
+        self.expect_items("Rake", "Eve")
+
+    def test_the_last_member_cannot_leave(self):
+        self.open_garden()
+        script("document.querySelector('.team button').click()")
+        eventually(lambda: "the last one" in script("return document.querySelector('#error').textContent"))
+        self.enter("add", "Rake")
+        self.expect_items("Rake", "Eve")
+
+    def test_an_error_shows_on_a_long_page(self):
+        self.open_garden()
+        script("document.querySelector('main').style.height = '300vh'")
+        self.app.kill()
+        self.enter("post", "Rain")
+        eventually(lambda: script("return document.querySelector('#error').textContent"))
+        top, bottom, height, scrolled = script("const { top, bottom } = document.querySelector('#error').getBoundingClientRect(); return [top, bottom, innerHeight, scrollY]")
+        self.assertTrue(scrolled > height and 0 <= top < bottom <= height, (top, bottom, height, scrolled))
+
+    def test_the_page_works_at_its_ip_address(self):
+        self.open_garden()
+        browser().get(browser().current_url.replace("localhost", "127.0.0.1"))
+        self.expect_items("Eve")
 
     def test_refuses_names_of_only_spaces(self):
         project = self.open_garden()
