@@ -19,7 +19,16 @@ from users import FEW, Server, read_until
 
 COMMENTS = "--grant=comments.issue_id=issues.id"
 BY_TEAM = ["--grant=members.user_id=token.sub", "--grant=issues.team=members.team", COMMENTS]
-RULES = {"private": BY_TEAM, "public": [*BY_TEAM, "--key=issues=team", "--grant=issues if issues.sharing=public"]}
+BY_TEAM_OR_PUBLIC = [
+    "--grant=members.user_id=token.sub",
+    "--set=seen=issues",
+    "--grant=seen.team=members.team",
+    "--grant=seen if sharing=public",
+    "--key=issues=team",
+    "--grant=issues.id=seen.id",
+    "--grant=comments.issue_id=seen.id",
+]
+RULES = {"private": BY_TEAM, "public": BY_TEAM_OR_PUBLIC}
 BY_LIST = ["--grant=issues.reader_ids has token.sub", COMMENTS]
 # New issues are deleted after a round of this many, so that the team keeps its size.
 ROUND = 20

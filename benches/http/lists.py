@@ -30,10 +30,12 @@ PLAIN = [*MEMBERS, "--grant=posts.board_id=members.board_id"]
 GROUPED = [
     *MEMBERS,
     "--key=boards=",
-    "--grant=boards.id=members.board_id",
-    "--grant=boards if visibility=public",
+    "--set=seen=boards",
+    "--grant=seen.id=members.board_id",
+    "--grant=seen if visibility=public",
+    "--grant=boards.id=seen.id",
     "--key=posts=board_id,created_at",
-    "--grant=posts.board_id=boards.id",
+    "--grant=posts.board_id=seen.id",
 ]
 BOARD: dict[str, Any] = {"table": "posts", "where": {"board_id": 1}}
 IMPORT = """

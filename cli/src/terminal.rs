@@ -38,9 +38,19 @@ fn changes_layout(character: char) -> bool {
 
 /// Writes a message to the standard error, which may be closed.
 pub(crate) fn say(message: impl Display) {
+    say_with_lines(message, &[]);
+}
+
+/// Like [`say`], with further lines. They have no prefix, so that the user can copy them.
+pub(crate) fn say_with_lines(message: impl Display, lines: &[String]) {
     erase_bar();
-    let line = format!("kvwatch: {}\n", Escaped(message.to_string().as_bytes()));
-    let _closed = io::stderr().write_all(line.as_bytes());
+    let mut text = format!("kvwatch: {}\n", Escaped(message.to_string().as_bytes()));
+    text.extend(
+        lines
+            .iter()
+            .map(|line| format!("{}\n", Escaped(line.as_bytes()))),
+    );
+    let _closed = io::stderr().write_all(text.as_bytes());
 }
 
 /// Like [`say`], for a message that is neither a warning nor an error. `--quiet` leaves it out.

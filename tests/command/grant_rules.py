@@ -114,13 +114,9 @@ class Rule:
     def tests_user(self) -> bool:
         return bool(self.roles) or self.joins != self.comparisons or any(condition.owner == "token" for condition in self.conditions)
 
-    def may_admit_strangers(self) -> bool:
-        """Any condition on a claim may be among the required ones, which strangers meet."""
-        return not self.roles and self.joins == self.comparisons
-
-    def is_open(self) -> bool:
-        tests_row = bool(self.comparisons) or any(condition.owner != "token" for condition in self.conditions)
-        return self.is_public or (self.may_admit_strangers() and not tests_row)
+    def renamed(self, name: str) -> "Rule":
+        conditions = [condition if condition.owner == "token" else dataclasses.replace(condition, owner=name) for condition in self.conditions]
+        return dataclasses.replace(self, name=name, conditions=conditions)
 
     def __str__(self) -> str:
         head = " and ".join(f"{self.name}.{comparison}" for comparison in self.comparisons) or self.name
@@ -139,6 +135,8 @@ class Name:
     where: list[Condition] = dataclasses.field(default_factory=list)
     key: list[str] | None = None
     columns: list[str] | None = None
+    # The alias that a set selects from, in place of its table.
+    alias: str = ""
 
     def type_of(self, column: str) -> str:
         return (PRIMARY_KEYS[self.table] | SCALARS | LISTS)[column]
@@ -169,7 +167,7 @@ class Name:
 
     def lines(self) -> Iterator[tuple[str, str]]:
         if self.name != self.table:
-            yield "set" if self.is_set else "alias", f"{self.name}={self.table}"
+            yield "set" if self.is_set else "alias", f"{self.name}={self.alias or self.table}"
         yield from (("public" if rule.is_public else "grant", str(rule)) for rule in self.rules)
         yield from (("where", str(condition)) for condition in self.where)
         for flag, columns in [("key", self.key), ("columns", self.columns)]:
@@ -186,9 +184,12 @@ def key_part(value: Any) -> str:
 
 
 class RuleSet:
-    """Valid rules. With `is_simple`, each name has one rule, without `and`, `if` or `has`, no name is a set, and nothing is required of tokens."""
+    """Rules that fit the schema. With `is_simple`, each name has one rule, without `and`, `if` or `has`, no name is a set, and nothing is required of tokens.
 
-    def __init__(self, numbers: Random, is_simple: bool, has_visitors: bool) -> None:
+    `refused` may name `children` and `aliases`. These then stay as they were drawn, so the start may refuse them.
+    """
+
+    def __init__(self, numbers: Random, is_simple: bool, has_visitors: bool, refused: str = "") -> None:
         self.is_simple, self.has_visitors = is_simple, has_visitors
         # A rule reads only earlier names.
         self.names: dict[str, Name] = {}
@@ -211,10 +212,11 @@ class RuleSet:
         self.unserved = {name.table: Name(name.table, name.table) for name in self.names.values() if name.table not in tables}
         for name in self.unserved.values():
             self._draw_where(numbers, name)
-        for name in self.names.values():
-            self._share_on_purpose(name)
-        for name in self.served():
-            self._repeat_where(name)
+        if "aliases" not in refused:
+            for name in self.served():
+                self._repeat_where(name)
+        if "children" not in refused:
+            self._add_sets_for_children()
         # The aliases of a table with a list of columns need one too.
         for name in sorted(self.served(), key=lambda name: name.name != name.table):
             self._draw_key(numbers, name)
@@ -227,8 +229,8 @@ class RuleSet:
         return [name for name in self.names.values() if not name.is_set]
 
     def where(self, name: Name) -> list[Condition]:
-        """Returns a name's own conditions, and for a set also those of its table."""
-        return name.where + ((self.names | self.unserved)[name.table].where if name.is_set else [])
+        """Returns a name's own conditions, and for a set also those of its table or alias."""
+        return name.where + ((self.names | self.unserved)[name.alias or name.table].where if name.is_set else [])
 
     def rules(self) -> list[Rule]:
         return [rule for name in self.names.values() for rule in name.rules]
@@ -354,28 +356,26 @@ class RuleSet:
             tests = ["!=NULL"] if not self.is_simple and numbers.random() < 0.4 else numbers.choice(WHERE_TESTS[column])
             name.where += [Condition(name.name, column, test) for test in tests]
 
-    def _share_on_purpose(self, name: Name) -> None:
-        """Marks as meant each rule that the start may refuse, because its parent is both personal and shown to others."""
-        for rule in name.rules:
-            if rule.is_public or not rule.may_admit_strangers() or not rule.source or rule in self.loose_links():
-                continue
-            parent = self.names[rule.source]
-            has_set = any(other.is_set and other.table == parent.name for other in self.names.values())
-            is_open = any(other.is_open() for other in parent.rules)
-            is_identity = any(part.column == "id" and part.source == "token" for other in parent.rules for part in other.comparisons)
-            if not parent.is_set and ((is_open and has_set) or ((is_open or is_identity) and len(parent.rules) > 1)):
-                rule.conditions.append(Condition("token", "sub", "!=NULL"))
+    def _add_sets_for_children(self) -> None:
+        """Once a table has a second rule or a set, its children compare with a set. That set gets the parent's rules."""
+        children = [rule for rule in self.links() if rule not in self.loose_links() and not self.names[rule.source].is_set]
+        parents = {rule.source for rule in children}
+        tables = {name.table for name in self.names.values() if name.is_set or (name.name in parents and len(name.rules) > 1)}
+        names = {}
+        for name in self.names.values():
+            if name.name in parents and name.table in tables:
+                seen = f"{name.name}_seen"
+                names[seen] = Name(seen, name.table, is_set=True, rules=[rule.renamed(seen) for rule in name.rules], alias=name.name)
+                for rule in [rule for rule in children if rule.source == name.name]:
+                    rule.comparisons = [part if part.source == "token" else dataclasses.replace(part, source=seen) for part in rule.comparisons]
+            names[name.name] = name
+        self.names = names
 
     def _repeat_where(self, name: Name) -> None:
-        """The start refuses an alias that anybody can read, unless it tests each column of its table's `where`."""
-        if self._admits_strangers(name):
-            tested = {condition.field for condition in name.where}
-            missing = [condition for condition in self.names[name.table].where if condition.field not in tested]
-            name.where += [dataclasses.replace(condition, owner=name.name) for condition in missing]
-
-    def _admits_strangers(self, name: Name) -> bool:
-        rules = [rule for rule in name.rules if rule.may_admit_strangers()]
-        return any(not rule.source or self._admits_strangers(self.names[rule.source]) for rule in rules)
+        """The start refuses an alias unless it tests each column of its table's `where`."""
+        tested = {condition.field for condition in name.where}
+        missing = [condition for condition in self.names[name.table].where if condition.field not in tested]
+        name.where += [dataclasses.replace(condition, owner=name.name) for condition in missing]
 
     def _draw_key(self, numbers: Random, name: Name) -> None:
         if name.needs_key() or numbers.random() < 0.2:

@@ -23,7 +23,7 @@ from tracker import (
 )
 
 ADMIN = insert("admins", id=1, user_id=10)
-WITH_ADMINS = [*TRACKER, ADMINS, "grant issues if admins"]
+WITH_ADMINS = [*TRACKER, ADMINS, "grant seen if admins"]
 
 
 class EverySource:
@@ -118,7 +118,7 @@ class EverySource:
 class BothDatabases:
     def test_equal_values_of_two_rules_stay_apart(self):
         self.commit(issue(1, 10, owner=3), issue(2, 30, owner=70), comment(1), comment(2, 2))
-        self.serve_rules(*TRACKER, "grant issues.owner=token.sub")
+        self.serve_rules(*TRACKER, "grant seen.owner=token.sub")
         self.assertEqual([self.granted(sub) for sub in [ANN, EVE, "03", "3"]], [[], [], [], ["comments/1,1", "issues/1"]])
 
     def test_groups_compare_text_by_bytes(self):

@@ -83,7 +83,7 @@ class EverySource:
         self.assertNotIn("secret", readers[1].stream.text)
 
     def test_a_comment_waits_for_its_issue(self):
-        self.serve_rules(*TRACKER, "where issues.deleted_at=NULL", "grant issues if token.role=admin")
+        self.serve_rules(*TRACKER, "where issues.deleted_at=NULL", "grant seen if token.role=admin")
         readers = [self.reader(ANN), self.reader(EVE, role="admin")]
         self.assertEqual(self.effects(readers, comment(1), comment(2, None)), [{}, {}])
         self.assertEqual(self.effects(readers, issue(1, deleted_at="today")), [{}, {}])
@@ -93,7 +93,7 @@ class EverySource:
 
     def test_only_staff_among_the_readers_get_remarks(self):
         self.commit(issue(1), insert("remarks", id=1, issue_id=1, tag="internal"))
-        self.serve_rules(*TRACKER, "grant remarks.issue_id=issues.id if token.role=staff")
+        self.serve_rules(*TRACKER, "grant remarks.issue_id=seen.id if token.role=staff")
         readers = [self.reader(ANN, role="staff"), self.reader(CY), self.reader(EVE, role="staff"), self.reader(BOB)]
         self.assertEqual(["remarks/1,1" in reader.rows for reader in readers], [True, False, False, False])
         self.assertEqual(self.effects(readers, update("remarks", 1, tag="internal too")), [{"remarks/1,1": "internal too"}, {}, {}, {}])

@@ -12,13 +12,15 @@ grant members.user_id=token.sub if members.active=true
 key issues=project_id
 where issues.deleted_at=NULL
 columns issues=project_id,tag
-grant issues.project_id=members.project_id
-grant issues.reader_ids has token.sub
-grant issues if issues.sharing=öffentlich
-grant issues if token.role=admin
+set seen=issues
+grant seen.project_id=members.project_id
+grant seen.reader_ids has token.sub
+grant seen if seen.sharing=öffentlich
+grant seen if token.role=admin
+grant issues.id=seen.id
 
 alias replies=comments
-grant replies.issue_id=issues.id
+grant replies.issue_id=seen.id
 """
 
 

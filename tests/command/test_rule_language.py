@@ -75,7 +75,7 @@ class BothDatabases:
 
     def test_a_role_comes_and_goes(self):
         self.commit(issue(1), issue(2, owner=7), comment(1))
-        self.serve_rules(ADMINS, "key issues=", OWN, FOR_ADMINS, COMMENTS)
+        self.serve_rules(ADMINS, "key issues=", *SEEN, "grant seen.owner=token.sub", "grant seen if admins")
         ann, bob = self.readers(ANN, BOB)
         self.assertEqual(self.effects([bob], insert("admins", id=1, user_id=7)), [{}])
         self.assertEqual(ann.stream.until("end"), [])

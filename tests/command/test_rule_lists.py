@@ -74,11 +74,11 @@ class BothDatabases:
             return json.dumps([10, *range(1000, 999 + count)])
 
         self.commit(issue(1, reader_ids=readers(LIMIT)), issue(2, 5, reader_ids="[10]"), comment(1))
-        self.serve_rules(MEMBERS, "key issues=", "columns issues=tag", BY_TEAM, READERS, COMMENTS)
+        self.serve_rules(MEMBERS, "key issues=", "columns issues=tag", *SEEN, SEEN_BY_TEAM, "grant seen.reader_ids has token.sub")
         users, rows = self.readers(ANN, EVE), {"issues/1": "issue", "comments/1,1": "comment"}
         self.assertEqual(self.granted(str(998 + LIMIT)), sorted(rows))
         self.assertEqual(self.effects(users, update("issues", 1, reader_ids=readers(LIMIT + 1))), [{}, dict.fromkeys(rows)])
-        self.logged("issues.reader_ids has token.sub", str(LIMIT))
+        self.logged("seen.reader_ids has token.sub", str(LIMIT))
         self.assertEqual(self.granted(EVE), ["issues/2"])
         self.assertEqual(self.effects(users, update("issues", 1, reader_ids=readers(LIMIT))), [{}, rows])
 

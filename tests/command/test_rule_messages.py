@@ -88,11 +88,11 @@ class BothDatabases(Explaining):
     def test_explain_prints_values_and_rows(self):
         self.commit(issue(1), issue(2, 4), issue(3, 5, sharing="public"), issue(4, deleted_at="today"))
         self.commit(*[comment(id, issue) for id, issue in enumerate([1, 1, 2, 3, 4, 99])])
-        rules = [MEMBERS, BY_TEAM, PUBLIC, COMMENTS]
-        sections = self.explain({"sub": CY}, "key issues=", "where issues.deleted_at=NULL", *rules)
+        rules = [MEMBERS, SEEN_BY_TEAM, "grant seen if sharing=public", "grant comments.issue_id=seen.id"]
+        sections = self.explain({"sub": CY}, "set seen=issues", "where issues.deleted_at=NULL", *rules)
         self.assertEqual(list(sections), rules)
         self.assertEqual(sections[MEMBERS], ["values: 9", "rows: 2"])
-        self.assertRegex(sections[BY_TEAM][0], r"^values: 3\W+4$")
+        self.assertRegex(sections[SEEN_BY_TEAM][0], r"^values: 3\W+4$")
         counts = [line for rule in rules for line in sections[rule] if line.startswith("rows:")]
         self.assertEqual(counts, ["rows: 2", "rows: 2", "rows: 1", "rows: 4"])
         self.assertNotIn("reason:", str(sections))

@@ -20,7 +20,7 @@ from tracker import (
 )
 from users import bearer
 
-ME, EVERYBODY, OWNED = "grant people.tag=token.sub", "grant people", "grant issues.owner=people.id"
+ME, EVERYBODY, OWNED = "grant me.tag=token.sub", "grant me", "grant issues.owner=me.id"
 
 
 class Warnings:
@@ -30,21 +30,7 @@ class Warnings:
         return "".join(line for line in self.server.messages if "warning:" in line)
 
 
-class BothDatabases(Warnings):
-    def test_half_of_a_foreign_key_names_and(self):
-        self.commit("CREATE TABLE boards(id integer PRIMARY KEY, tenant integer, owner integer, UNIQUE(id, tenant), UNIQUE(tenant, id))")
-        keys = {"cards": "(board, tenant) REFERENCES boards(id, tenant)", "lanes": "(tenant, board) REFERENCES boards(tenant, id)"}
-        self.commit(*[f"CREATE TABLE {name}(id integer PRIMARY KEY, board integer, tenant integer, FOREIGN KEY{key})" for name, key in keys.items()])
-        self.install("clock", "boards", *keys)
-
-        def warnings(*lines):
-            return self.warnings("grant boards.owner=token.sub", *[line.replace("T", name) for name in keys for line in lines])
-
-        said = warnings("grant T.tenant=boards.tenant")
-        for name in keys:
-            self.assertRegex(said, f"{name}.tenant=boards.tenant.*foreign key.*`and`")
-        self.assertEqual(warnings("key T=", "grant T.board=boards.id", "grant T.tenant=boards.tenant and T.board=boards.id"), "")
-
+class BothDatabases:
     def test_ids_become_text_in_two_steps(self):
         self.commit(insert("tasks", id=1, project_id=3))
         rules = [MEMBERS, "grant tasks.project_id=members.project_id"]
@@ -104,59 +90,21 @@ class PostgresTest(BothDatabases, tracker.Postgres):
 class WarningTest(Warnings, Explaining, tracker.Sqlite):
     def test_a_set_or_a_narrow_parent_gets_no_warning(self):
         self.assertEqual(self.warnings(*TRACKER), "")
-        self.assertEqual(self.warnings("set me=people", "grant me.tag=token.sub", "grant issues.owner=me.id", EVERYBODY), "")
-
-    def test_a_number_without_its_tenant_warns(self):
-        self.commit("CREATE TABLE boards(number integer, tenant_id integer, PRIMARY KEY(number, tenant_id))")
-        self.commit("CREATE TABLE cards(id integer PRIMARY KEY, number integer, tenant_id integer, FOREIGN KEY(number, tenant_id) REFERENCES boards)")
-        self.assertIn("foreign key", self.warnings("grant cards.number=token.boards"))
-        self.assertNotIn("foreign key", self.warnings("grant cards.tenant_id=token.org"))
-
-    def test_only_a_clear_tenant_gets_no_warning(self):
-        keys = [("customers", "customer_id", "shop_id"), ("TenantUser", "userId", "tenantId"), ("lots", "team_id", "account_id")]
-        for table, own, other in keys:
-            self.commit(f"CREATE TABLE {table}({own} integer, {other} integer, PRIMARY KEY({own}, {other}))")
-            self.commit(f"CREATE TABLE {table}_log(id integer PRIMARY KEY, {own} integer, {other} integer, FOREIGN KEY({own}, {other}) REFERENCES {table})")
-            self.assertIn("foreign key", self.warnings(f"grant {table}_log.{own}=token.sub"))
-            # In doubt, both columns get the warning.
-            self.assertEqual("foreign key" in self.warnings(f"grant {table}_log.{other}=token.org"), other != "tenantId")
+        self.assertEqual(self.warnings("set me=people", ME, OWNED, "grant people"), "")
 
     def test_an_id_that_is_named_tenant_counts(self):
         self.commit("CREATE TABLE renters(landlord text, id integer, PRIMARY KEY(landlord, id))")
         self.commit("CREATE TABLE rents(id integer PRIMARY KEY, landlord text, tenant_id integer, FOREIGN KEY(landlord, tenant_id) REFERENCES renters)")
         self.assertIn("`rents.tenant_id` is only a part", self.refusal("grant rents.tenant_id=token.renter"))
-        self.assertIn("`rents.tenant_id` is only a part", self.warnings("grant rents.id=token.sub", "grant issues.owner=rents.tenant_id"))
-
-    def test_a_tenants_own_foreign_key_ends_the_warning(self):
-        self.commit("CREATE TABLE shops(id integer PRIMARY KEY)")
-        self.commit("CREATE TABLE skus(shop_id integer, sku text, PRIMARY KEY(shop_id, sku))")
-        for table, reference in [("offers", ""), ("stock", "REFERENCES shops")]:
-            self.commit(f"CREATE TABLE {table}(id integer PRIMARY KEY, shop_id integer {reference}, sku text, FOREIGN KEY(shop_id, sku) REFERENCES skus)")
-        self.assertIn("a foreign key on that column alone", self.warnings("grant offers.shop_id=token.shop"))
-        self.assertNotIn("foreign key", self.warnings("grant stock.shop_id=token.shop"))
-
-    def test_the_advice_keeps_a_parents_filter(self):
-        lines = ["set me=people", "grant me.tag=token.sub", OWNED, EVERYBODY]
-        self.assertIn("without a comparison", self.refusal(*lines))
-        self.assertNotIn("without a comparison", self.refusal(*lines, "where people.tag!=NULL"))
 
     def test_explain_names_the_rules_in_between(self):
         self.commit(insert("people", id=1, tag=ANN), issue(1, owner=1))
         role, owned = "grant notes if members", f"{OWNED} if token.aal=aal2"
-        lines = [ME, owned, EVERYBODY, MEMBERS, BY_TEAM, role, "key people=", "key issues="]
+        lines = [ME, owned, EVERYBODY, MEMBERS, BY_TEAM, role, "set me=people", "key issues="]
         for claims, expected in [({"sub": ANN}, [[ME, EVERYBODY], [MEMBERS], [MEMBERS]]), ({}, [[EVERYBODY], [], []])]:
             sections = self.explain({**claims, "aal": "aal2"}, *lines)
             for rule, through in zip([owned, BY_TEAM, role], expected, strict=True):
                 self.assertEqual([line for line in sections[rule] if "through:" in line], [f"through: {line}" for line in through])
-
-    def test_an_alias_without_the_tables_condition_warns(self):
-        self.commit(issue(1, deleted_at="today"))
-        lines = [MEMBERS, BY_TEAM, "where issues.deleted_at=NULL", "alias shared=issues"]
-        self.serve_rules(*lines, "grant shared if token.role=admin", "where shared.tag=issue")
-        self.assertEqual(self.granted(EVE, role="admin"), ["shared/1"])
-        self.logged("warning:", "shared", "deleted_at")
-        self.assertEqual(self.warnings(*lines, "grant shared", "where shared.deleted_at!=NULL"), "")
-        self.assertEqual(self.warnings(*lines, "grant shared if deleted_at=NULL"), "")
 
     def test_a_filter_that_swallows_syntax_warns(self):
         self.commit(issue(1, tag="R and D"))

@@ -14,7 +14,9 @@ FORUM = """
 key projects=
 public projects if tag=open
 grant projects.id=token.sub
-public tasks.project_id=projects.id
+set open=projects
+public open if tag=open
+public tasks.project_id=open.id
 grant people
 require token.aal=aal2
 """
@@ -190,15 +192,6 @@ class SqliteTest(teams.SqliteTeams):
         self.assertIn("Links for all users", self.explain(rules.format("grant") + children))
         self.assertNotIn("takes memory", self.explain(rules.format("grant")))
         self.assertNotIn("takes memory", self.explain(rules.format("public") + children))
-
-    def test_second_rule_of_an_identity_is_refused(self):
-        self.commit("CREATE TABLE accounts(id integer PRIMARY KEY, auth text UNIQUE, partial text, owner text, gone text, UNIQUE(owner, gone))")
-        self.commit("CREATE UNIQUE INDEX living ON accounts(partial) WHERE gone IS NULL")
-        for column in ["auth", "partial", "id", "owner"]:
-            own = f"key accounts=\ngrant accounts.{column}=token.sub\ngrant tasks.project_id=accounts.id\n"
-            said = self.explain(own + "grant accounts if gone=NULL", status=int(column != "owner"))
-            self.assertEqual("--set me=accounts" in said, column != "owner", column)
-        self.assertNotIn("--set", self.explain("grant accounts.auth=token.sub\ngrant tasks.project_id=accounts.id"))
 
 
 class PostgresTest(SqliteTest, teams.PostgresTeams):

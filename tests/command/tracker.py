@@ -19,8 +19,11 @@ BY_TEAM = "grant issues.project_id=members.project_id"
 PUBLIC = "grant issues if issues.sharing=public"
 ADMINS = "grant admins.user_id=token.sub"
 COMMENTS = "grant comments.issue_id=issues.id"
+# The set `seen` has the issues that a user can read, and their comments follow it.
+SEEN = ["set seen=issues", "grant issues.id=seen.id", "grant comments.issue_id=seen.id"]
+SEEN_BY_TEAM = "grant seen.project_id=members.project_id"
 # An issue keeps its key and its value when it moves to another team or becomes public.
-TRACKER = [MEMBERS, "key issues=", "columns issues=tag", BY_TEAM, PUBLIC, COMMENTS]
+TRACKER = [MEMBERS, "key issues=", "columns issues=tag", *SEEN, SEEN_BY_TEAM, "grant seen if sharing=public"]
 # Ann is in team 3, Bob in team 4, Cy in both, and Eve in none.
 ANN, BOB, CY, EVE = "7", "8", "9", "10"
 PEOPLE = "INSERT INTO members(id, user_id, project_id) VALUES(1, 7, 3), (2, 8, 4), (3, 9, 3), (4, 9, 4)"

@@ -29,6 +29,29 @@ pub(crate) struct Condition {
     pub(crate) quote: Option<char>,
 }
 
+impl Condition {
+    /// Spells a condition on a column as after `if`, without its table.
+    pub(crate) fn on_column(&self) -> String {
+        self.spell(self.name.rsplit('.').next().unwrap_or_default())
+    }
+
+    pub(crate) fn on_claim(&self) -> String {
+        self.spell(&format!("token.{}", self.name))
+    }
+
+    fn spell(&self, name: &str) -> String {
+        let operator = if self.is_negated { "!=" } else { "=" };
+        // Only the flag `--where` takes several words without quotes.
+        let quote = String::from_iter(self.quote.or((!self.is_word()).then_some('"')));
+        format!("{name}{operator}{quote}{}{quote}", self.value)
+    }
+
+    pub(super) fn is_word(&self) -> bool {
+        let is_plain = |letter: char| letter.is_alphanumeric() || "_-.:/@+#%'".contains(letter);
+        self.value.chars().all(is_plain)
+    }
+}
+
 pub(super) fn key(text: &str) -> Result<KeyColumns, String> {
     let Some((table, columns)) = text.split_once('=') else {
         let guess = text.trim_end_matches(')').rsplit_once(['.', ':', '(']);

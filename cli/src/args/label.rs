@@ -18,6 +18,10 @@ impl Label {
             line: format!("{flag} {}", value.trim()),
         }
     }
+
+    pub(crate) fn is_flag(&self) -> bool {
+        self.place.is_none()
+    }
 }
 
 impl fmt::Display for Label {

@@ -72,9 +72,23 @@ impl Rules {
             .find(|alias| alias.name.eq_ignore_ascii_case(name))
     }
 
+    /// The table or alias that a set selects from. Any other name stays as it is.
+    pub(crate) fn base<'a>(&'a self, name: &'a str) -> &'a str {
+        let set = self
+            .sets
+            .iter()
+            .find(|set| set.name.eq_ignore_ascii_case(name));
+        set.map_or(name, |set| &set.table)
+    }
+
     /// The table behind a name, which may be an alias or a set.
     pub(crate) fn original<'a>(&'a self, name: &'a str) -> &'a str {
-        self.alias(name).map_or(name, |alias| &alias.table)
+        let base = self.base(name);
+        let alias = self
+            .aliases
+            .iter()
+            .find(|alias| alias.name.eq_ignore_ascii_case(base));
+        alias.map_or(base, |alias| &alias.table)
     }
 
     /// Whether a request without a token gets any rows.
@@ -107,6 +121,10 @@ pub(crate) struct RuleFlag {
 }
 
 impl RuleFlag {
+    pub(crate) fn keyword(&self) -> &'static str {
+        if self.is_public { "public" } else { "grant" }
+    }
+
     /// The names whose rows the rule reads.
     pub(crate) fn sources(&self) -> impl Iterator<Item = &String> {
         let compared = self
@@ -283,12 +301,8 @@ fn on_claim(condition: Condition) -> Result<Condition, String> {
 
 /// Parses a condition. A value without quotes is one word, so that SQL's `;` or `--` cannot become a part of it.
 pub(super) fn test(text: &str) -> Result<Condition, String> {
-    let is_plain =
-        |character: char| character.is_alphanumeric() || "_-.:/@+#%'".contains(character);
     match columns::condition(text) {
-        Ok(condition) if condition.quote.is_some() || condition.value.chars().all(is_plain) => {
-            Ok(condition)
-        }
+        Ok(condition) if condition.quote.is_some() || condition.is_word() => Ok(condition),
         Ok(condition) => Err(format!(
             "`{}` is more than a word: remove the rest, or put it in straight quotes. A comment starts with #",
             condition.value

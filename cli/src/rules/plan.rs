@@ -2,13 +2,14 @@
 //!
 //! [`resolve`] is pure, so a migration matters exactly if it gives another [`Plan`].
 
+mod aliases;
 mod catalog;
+mod children;
 mod conditions;
+mod edit;
 mod error;
 mod foreign_keys;
 mod grants;
-mod grounds;
-mod parents;
 mod select;
 mod spellings;
 mod surprises;
@@ -39,9 +40,7 @@ pub(crate) struct Plan {
 
 /// Returns the plan, and the flags that probably do not work as meant. The caller decides whether a leak stops it.
 pub(crate) fn resolve(keys: &Keys, catalog: &Catalog) -> Result<(Plan, Findings), PlanError> {
-    let mut planner = Planner::new(keys, catalog)?;
-    planner.add_rules()?;
-    planner.choose_columns()?;
+    let mut planner = Planner::resolve(keys, catalog)?;
     let mut findings = planner.find_surprises();
     let keyed = planner.keyed();
     let selector = if planner.policy.has_rules() {

@@ -18,7 +18,7 @@ use crate::args::{Keys, connection};
 use crate::database::postgres::{choose, explain};
 use crate::error::Error;
 use crate::rules::{self, Catalog, Grants, Plan, Rows, Spellings};
-use crate::terminal::say;
+use crate::terminal::{say, say_with_lines};
 
 const TOO_MANY_CONNECTIONS: &str = "53300";
 
@@ -69,8 +69,10 @@ pub(super) async fn derive(
         Err(error) => return Err(error.to_string().into()),
     };
     if !findings.leaks.is_empty() && refuses_leaks(keys, &plan, earlier) {
-        // All leaks are named at once, because the remedy for one can hide another from the check.
-        findings.leaks.iter().for_each(say);
+        // All leaks are named at once, so that one round of edits is enough.
+        for leak in &findings.leaks {
+            say_with_lines(&leak.message, &leak.edits);
+        }
         if may_heal {
             return Err(wait_for_migration(&base, version, LEAKS).await);
         }

@@ -12,26 +12,30 @@ use crate::args::{self, Label, RuleFlag};
 use crate::rules::constant::Constant;
 use crate::rules::policy::Condition;
 
-impl Planner<'_> {
-    /// Adds each `--where` beside rules. A set must meet its own and those of its table.
+impl<'a> Planner<'a> {
+    /// Adds each `--where` beside rules. A set must meet its own and those of its table or alias.
     pub(super) fn add_wheres(&mut self) -> Result<(), PlanError> {
         for flag in &self.keys.conditions {
             self.add_where(flag)
                 .map_err(|cause| cause.at(&flag.label))?;
         }
-        for table in &mut self.policy.tables {
-            let inherited = self.wheres.get(&table.original).filter(|_| table.is_set);
+        for nth in 0..self.policy.tables.len() {
+            let base = self.spell(self.keys.rules.base(&self.policy.tables[nth].name));
+            let table = &mut self.policy.tables[nth];
+            let inherited = self.wheres.get(&base).filter(|_| table.is_set);
             let all = self.wheres.get(&table.name).into_iter().chain(inherited);
             table.conditions = all.flatten().cloned().collect();
         }
         Ok(())
     }
 
-    fn add_where(&mut self, flag: &args::Condition) -> Result<(), Cause> {
+    fn add_where(&mut self, flag: &'a args::Condition) -> Result<(), Cause> {
         let (table, column) = flag.name.rsplit_once('.').ok_or(Cause::NotServed)?;
         let name = self.spell(table);
         let nth = self.find_or_set(table).ok_or(Cause::NotServed)?;
         let condition = self.filter(nth, column, flag)?;
+        self.where_flags
+            .push((name.clone(), condition.column.clone(), flag));
         add_alternative(self.wheres.entry(name).or_default(), condition);
         Ok(())
     }

@@ -18,7 +18,7 @@ struct Pending<'a> {
     sources: Vec<usize>,
 }
 
-impl Planner<'_> {
+impl<'a> Planner<'a> {
     /// Adds all served tables, and resolves their rules.
     pub(super) fn add_rules(&mut self) -> Result<(), PlanError> {
         let mut flags: Vec<(usize, &RuleFlag)> = Vec::new();
@@ -45,7 +45,7 @@ impl Planner<'_> {
     }
 
     /// Resolves the rules of each table after those of the tables that they read.
-    fn add_in_order(&mut self, flags: Vec<(usize, &RuleFlag)>) -> Result<(), PlanError> {
+    fn add_in_order(&mut self, flags: Vec<(usize, &'a RuleFlag)>) -> Result<(), PlanError> {
         let mut pending = Vec::new();
         for (table, flag) in flags {
             let sources = Vec::from_iter(flag.sources().filter_map(|name| self.find(name)));
@@ -71,6 +71,7 @@ impl Planner<'_> {
             let own = pending.extract_if(.., |rule| rule.table == nth);
             let flags = Vec::from_iter(own.map(|rule| rule.flag));
             self.add_table(nth, &flags)?;
+            self.flags.extend(flags);
         }
     }
 

@@ -7,7 +7,7 @@ use kvwatch_rows::schema::{Column, Kind};
 
 use super::catalog::{Catalog, TableNames};
 use super::error::{Cause, PlanError};
-use crate::args::{KeyColumns, Keys, Label};
+use crate::args::{self, KeyColumns, Keys, Label, RuleFlag};
 use crate::database::find_column;
 use crate::rules::policy::{Condition, Policy, Table};
 use crate::rules::value;
@@ -24,6 +24,10 @@ pub(super) struct Planner<'a> {
     pub(super) keys: &'a Keys,
     pub(super) catalog: &'a Catalog,
     pub(super) policy: Policy,
+    /// Each rule of the policy, as it was written.
+    pub(super) flags: Vec<&'a RuleFlag>,
+    /// Each `--where` beside rules, after the name and the column that it tests.
+    pub(super) where_flags: Vec<(String, String, &'a args::Condition)>,
     /// The conditions of `--where` beside rules, by the name that they test. It may be a table that only sets use.
     pub(super) wheres: BTreeMap<String, Vec<Condition>>,
     /// The positions of the tables that any rule compares with, or uses as a role.
@@ -34,12 +38,22 @@ pub(super) struct Planner<'a> {
 }
 
 impl<'a> Planner<'a> {
+    /// Resolves the rules and the columns.
+    pub(super) fn resolve(keys: &'a Keys, catalog: &'a Catalog) -> Result<Self, PlanError> {
+        let mut planner = Self::new(keys, catalog)?;
+        planner.add_rules()?;
+        planner.choose_columns()?;
+        Ok(planner)
+    }
+
     /// Starts with the tables of `--key`.
-    pub(super) fn new(keys: &'a Keys, catalog: &'a Catalog) -> Result<Self, PlanError> {
+    fn new(keys: &'a Keys, catalog: &'a Catalog) -> Result<Self, PlanError> {
         let mut planner = Self {
             keys,
             catalog,
             policy: Policy::default(),
+            flags: Vec::new(),
+            where_flags: Vec::new(),
             wheres: BTreeMap::new(),
             sources: BTreeSet::new(),
             warnings: BTreeSet::new(),

@@ -29,7 +29,32 @@ const SETS: &str = "5e8d4c98";
 const PUBLIC: &str = "162b1c42";
 
 fn samples() -> [Directory; 3] {
-    [PARENTS, SETS, PUBLIC].map(|release| sample_with_schema(release, "rules"))
+    [PARENTS, SETS, PUBLIC].map(edited_sample)
+}
+
+/// Returns stored rules after their upgrade step, which is the last edit of each refusal.
+pub(super) fn edited_sample(release: &str) -> Directory {
+    let directory = sample_with_schema(release, "rules");
+    let mut explain = directory.command("serve app.db --rules app.rules --explain visitor");
+    let refused = explain.output().unwrap();
+    assert_eq!(refused.status.code(), Some(1));
+    let mut lines = Vec::from_iter(directory.read("app.rules").lines().map(str::to_owned));
+    for message in String::from_utf8(refused.stderr)
+        .unwrap()
+        .split("kvwatch: ")
+    {
+        let Some((_, last_edit)) = message.rsplit_once("  Remove:\n") else {
+            continue;
+        };
+        let (removed, added) = last_edit.split_once("  Add:\n").unwrap();
+        for line in removed.lines() {
+            let number: usize = line.split(':').nth(1).unwrap().parse().unwrap();
+            lines[number - 1].clear();
+        }
+        lines.extend(added.lines().map(|line| line.trim().to_owned()));
+    }
+    directory.write("app.rules", &lines.join("\n"));
+    directory
 }
 
 /// Reads a transaction, and returns its sorted changes, such as `put todos/1`.
@@ -114,7 +139,7 @@ fn reads_reversed_lines_in_utf16() {
     }
 
     // The last line of a file may have no end.
-    let directory = sample_with_schema(PARENTS, "rules");
+    let directory = edited_sample(PARENTS);
     let rules = directory.read("app.rules");
     let reversed: Vec<_> = rules.lines().rev().collect();
     let text = format!("\u{feff}{}", reversed.join("\r\n"));
@@ -125,7 +150,7 @@ fn reads_reversed_lines_in_utf16() {
 
 #[test]
 fn combines_several_files_and_flags() {
-    let directory = sample_with_schema(PARENTS, "rules");
+    let directory = edited_sample(PARENTS);
     let mut rules = directory.read("app.rules");
     let moved = [
         "require token.aal=aal2",
@@ -146,7 +171,7 @@ fn combines_several_files_and_flags() {
 
 #[test]
 fn children_follow_their_parent_in_one_transaction() {
-    let directory = sample_with_schema(PARENTS, "rules");
+    let directory = edited_sample(PARENTS);
     let (_server, address) = serve_users(&directory, "--rules app.rules");
     let mut events = watch(&address, &json!({"sub": "cy", "aal": "aal2"}), "").events(EVENTS);
     rows(&mut events);
@@ -164,7 +189,7 @@ fn children_follow_their_parent_in_one_transaction() {
 
 #[test]
 fn lost_role_ends_the_stream_before_changes() {
-    let directory = sample_with_schema(PARENTS, "rules");
+    let directory = edited_sample(PARENTS);
     let (_server, address) = serve_users(&directory, "--rules app.rules");
     let claims = json!({"sub": "dee", "aal": "aal2"});
     let mut events = watch(&address, &claims, "").events(EVENTS);
@@ -177,7 +202,7 @@ fn lost_role_ends_the_stream_before_changes() {
 
 #[test]
 fn takes_sets_as_flags() {
-    let directory = sample_with_schema(SETS, "rules");
+    let directory = edited_sample(SETS);
     let rules = directory.read("app.rules");
     let (sets, others): (Vec<_>, Vec<_>) = rules.lines().partition(|line| line.starts_with("set "));
     directory.write("app.rules", &others.join("\n"));
@@ -189,7 +214,7 @@ fn takes_sets_as_flags() {
 
 #[test]
 fn children_follow_a_set_that_stays_hidden() {
-    let directory = sample_with_schema(SETS, "rules");
+    let directory = edited_sample(SETS);
     let (_server, address) = serve_users(&directory, "--rules app.rules");
     let mut events = watch(&address, &json!({"sub": "ann"}), "").events(EVENTS);
     rows(&mut events);
@@ -203,7 +228,7 @@ fn children_follow_a_set_that_stays_hidden() {
 
 #[test]
 fn types_name_only_served_tables() {
-    let directory = sample_with_schema(SETS, "rules");
+    let directory = edited_sample(SETS);
     let (_server, address) = serve_users(&directory, "--rules app.rules");
     let response = watch(&address, &json!({"sub": "ann"}), "&_types=");
     let (_, _, hello) = response.events(&[("hello", "types")]).event("hello");

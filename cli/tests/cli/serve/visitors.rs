@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::rules::edited_sample;
 use crate::support::directory::Directory;
 use crate::support::fixtures::sample_with_schema;
 use crate::support::http::{Response, send};
@@ -55,7 +56,7 @@ fn public_flag_needs_no_key() {
 
 #[test]
 fn hello_marks_only_visitors() {
-    let directory = sample_with_schema("162b1c42", "rules");
+    let directory = edited_sample("162b1c42");
     let (_server, address) = serve_users(&directory, "--rules app.rules");
     let is_visitor = |headers: &[&str]| {
         let response = send(&address, &format!("GET {STATE}"), headers, "");
@@ -67,7 +68,7 @@ fn hello_marks_only_visitors() {
 
 #[test]
 fn visitor_loses_rows_that_turn_private() {
-    let directory = sample_with_schema("162b1c42", "rules");
+    let directory = edited_sample("162b1c42");
     let (_server, address) = serve_users(&directory, "--rules app.rules");
     let path = "/v1/watch?state=true&prefix=banners/";
     let mut events = get(&address, path, &Value::Null).events(EVENTS);
@@ -80,7 +81,7 @@ fn visitor_loses_rows_that_turn_private() {
 
 #[test]
 fn new_link_ends_no_stream() {
-    let directory = sample_with_schema("162b1c42", "rules");
+    let directory = edited_sample("162b1c42");
     let (_server, address) = serve_users(&directory, "--rules app.rules");
     let mut events = get(&address, STATE, &json!({"sub": "eve"})).events(EVENTS);
     rows(&mut events);
