@@ -26,6 +26,7 @@ RULES = """
     --grant projects.id=members.project_id
     --grant tasks.project_id=members.project_id
     --alias teammates=members --grant teammates.project_id=members.project_id
+    --where teammates.active=true --where teammates.active=false --where teammates.active=NULL
     --where teammates.deleted_at=NULL --columns teammates=user_id,project_id,tag
     --grant notes.org=token.app.orgs
     --grant clock

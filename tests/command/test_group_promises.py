@@ -130,7 +130,8 @@ class BothDatabases:
             *[insert("edits", id=id, page=name, tag=name) for id, name in enumerate([*names, None])],
         )
         self.install("clock", "pages", "edits")
-        self.serve_rules("key pages=", "grant pages.owner=token.sub", "grant pages.editor=token.sub", "grant edits.page=pages.name")
+        seen = ["set seen=pages", "grant seen.owner=token.sub", "grant seen.editor=token.sub"]
+        self.serve_rules(*seen, "key pages=", "grant pages.name=seen.name", "grant edits.page=seen.name")
         for name in names:
             self.assertEqual(list(self.reader(name).tags().values()), [name, name])
         self.assertEqual([self.granted(sub) for sub in [7, None, ""]], [[]] * 3)
@@ -172,7 +173,7 @@ class PastTest(tracker.Sqlite):
     def replay(self, sub, *statements, **claims):
         """Returns what a user gets after these statements who rewinds their bookmark to their first request."""
         self.commit(issue(1))
-        self.serve_rules(*WITH_ADMINS, "grant issues if token.role=admin", "grant remarks.issue_id=issues.id if token.role=staff")
+        self.serve_rules(*WITH_ADMINS, "grant seen if token.role=admin", "grant remarks.issue_id=seen.id if token.role=staff")
         revision = self.reader(sub).stream.bookmark.split("-")[1]
         additions = [comment(1, tag="secret"), insert("remarks", id=1, issue_id=1, tag="internal")]
         for transaction in [additions, ["DELETE FROM comments", "DELETE FROM remarks"], [comment(2), *statements]]:

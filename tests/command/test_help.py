@@ -82,6 +82,8 @@ class HelpTest(CommandTest):
         env = {"PATH": f"{PROGRAMS}{os.pathsep}{os.environ['PATH']}"}
         if not re.match("kvwatch (tail|run|serve)", line) or "--once" in line:
             if line.startswith(("kvwatch remove", "kvwatch migrate")):
+                # An earlier example has chosen columns.
+                self.kvwatch("remove", "app.db", "--forget-columns")
                 self.kvwatch("install", "app.db", "--table", "todos")
             process = self.start("bash", "-ec", line, env=env)
             self.assertEqual(process.wait(), 0, process.messages)

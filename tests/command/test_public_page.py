@@ -12,7 +12,7 @@ PROVIDERS = "docs/browser/providers.md"
 FRAMEWORKS = ROOT / "tests/command/frameworks"
 PUBLIC, MEMBERS, ACME, GLOBEX = 1, 2, 3, 4
 # The guide has no tenants.
-TENANTS = "grant boards.org=token.org"
+TENANTS = "grant seen.org=token.org"
 STATE = """
 const sorted = (table) => table.rows.toSorted((one, other) => one.id - other.id);
 return {

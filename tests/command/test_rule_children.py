@@ -14,7 +14,20 @@ from grant_oracle import SqliteOracle
 from grant_rules import USERS, VISITOR, RuleSet, Tables, draw_claims
 from processes import KVWATCH, LIMIT
 from teams import token
-from tracker import ANN, BOB, BY_TEAM, COMMENTS, EVE, MEMBERS, PUBLIC, as_flags, comment, insert, issue
+from tracker import (
+    ANN,
+    BOB,
+    BY_TEAM,
+    COMMENTS,
+    CY,
+    EVE,
+    MEMBERS,
+    PUBLIC,
+    as_flags,
+    comment,
+    insert,
+    issue,
+)
 
 OWN = "grant accounts.auth=token.sub"
 ME = ["set me=accounts", "grant me.auth=token.sub"]
@@ -190,7 +203,7 @@ class AliasTest(Edits, tracker.Sqlite):
         mates = [MEMBERS, BY_TEAM, "alias mates=members", "grant mates.project_id=members.project_id", "grant people.id=mates.user_id"]
         for roles in [["owner"], ["owner", "editor"]]:
             lines = [*mates, *[f"where members.tag={role}" for role in roles]]
-            served = [self.rows("people", ANN) + self.rows("issues", ANN, tracker.CY) for _ in self.serve_each_edit(*lines)]
+            served = [self.rows("people", ANN) + self.rows("issues", ANN, CY) for _ in self.serve_each_edit(*lines)]
             self.assertEqual(served, [["7", "12", ""], ["79", "12", ""]])
 
 

@@ -12,6 +12,8 @@ from tracker import (
     CY,
     EVE,
     MEMBERS,
+    SEEN,
+    SEEN_BY_TEAM,
     comment,
     insert,
     issue,

@@ -133,7 +133,7 @@ class SqliteTest(teams.SqliteTeams):
 
     def test_explain_shows_a_visitor(self):
         report = self.explain(FORUM)
-        self.assertIn("values: the public rows of projects\n  rows: 1\n", report)
+        self.assertIn("values: the public rows of open\n  rows: 1\n", report)
         self.assertIn("grant people\n  values: none\n  rows: 0\n  reason: a visitor has no token", report)
         self.assertNotRegex(report, "refuse|warning")
 

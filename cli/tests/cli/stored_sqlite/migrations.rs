@@ -24,7 +24,7 @@ fn check_sample(name: &str) {
     assert_eq!(tail(&directory, ""), expected["state"]);
     directory.sql(expected["sql"].as_str().unwrap());
     assert_eq!(tail(&directory, ""), expected["later"]);
-    directory.run("remove app.db");
+    directory.run("remove app.db --forget-columns");
     assert_eq!(json!(directory.traces()), expected["left"]);
 }
 

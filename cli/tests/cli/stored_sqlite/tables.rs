@@ -44,7 +44,7 @@ fn check_status_and_removal(directory: &Directory, expected: &Value, writes: &st
         expected["integrity"],
         directory.query("PRAGMA integrity_check")[0]
     );
-    directory.run("remove app.db");
+    directory.run("remove app.db --forget-columns");
     directory.sql(writes);
     assert_eq!(expected["left"], json!(directory.traces()));
 }
