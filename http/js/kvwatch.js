@@ -614,8 +614,8 @@ function checkOptions(options, known) {
     if (!known.includes(name)) {
       throw refusal(`the option "${name}" is unknown`);
     }
-    const isEmpty = ["key", "prefix"].includes(name) ? value === null : !value;
-    if (isEmpty && SELECTOR_OPTIONS.includes(name) && name !== "last") {
+    const isEmpty = ["key", "prefix", "last"].includes(name) ? value === null : !value;
+    if (isEmpty && SELECTOR_OPTIONS.includes(name)) {
       throw refusal(`the option "${name}" is ${JSON.stringify(value)}: wait for its value, or leave it out`);
     }
   }
@@ -1336,22 +1336,6 @@ class Selection {
   }
 
   /**
-   * Returns a table that has none of the keys in a `hello`.
-   * @param {string} keys
-   */
-  findUnlisted(keys) {
-    if (!keys.split("&").every((part) => /^prefix=[^/]+\/$/.test(part))) {
-      return undefined;
-    }
-    const prefixes = new URLSearchParams(keys).getAll("prefix");
-    const loosely = (/** @type {string} */ prefix) => prefix.toLowerCase().replace(/^.*\.|"/g, "");
-    return this.tables.find(({ table = "", where, last }) => {
-      const own = tablePrefix(table);
-      return where || last ? !prefixes.map(loosely).includes(loosely(own)) : !prefixes.includes(own);
-    })?.table;
-  }
-
-  /**
    * @param {string} bookmark
    * @param {string} [window]
    */
@@ -1376,6 +1360,19 @@ class Selection {
   }
 }
 
+/**
+ * Whether the keys of a `hello` may have rows of a selector's table.
+ * @param {Selector} selector
+ * @param {string} keys
+ */
+function isListed({ table = "", where, last }, keys) {
+  if (!keys.split("&").every((part) => /^prefix=[^/]+\/$/.test(part))) {
+    return true;
+  }
+  const spell = (/** @type {string} */ prefix) => (where || last ? prefix.toLowerCase().replace(/^.*\.|"/g, "") : prefix);
+  return new URLSearchParams(keys).getAll("prefix").map(spell).includes(spell(tablePrefix(table)));
+}
+
 /** The selection whose rows a map shows, and the one that it wants. It fires `select` when that changes. */
 class Selections extends EventTarget {
   /** The number of calls of `select` so far. */
@@ -1394,6 +1391,7 @@ class Selections extends EventTarget {
   /** @type {{ number: number, selection: Selection, resolve: () => void, reject: (error: unknown) => void }[]} */
   #calls = [];
   #hasRetried = false;
+  #knownTables;
 
   /**
    * @param {Options} options
@@ -1402,6 +1400,7 @@ class Selections extends EventTarget {
   constructor(options, beforeResolve) {
     super();
     this.#options = options;
+    this.#knownTables = new Set([options.table]);
     this.#beforeResolve = beforeResolve;
   }
 
@@ -1437,12 +1436,26 @@ class Selections extends EventTarget {
   }
 
   /**
-   * Whether a call of `select` waits for the first rows of a selection. Only then are its tables checked, so that an open
-   * page survives a change of the rules.
+   * Returns the selectors of a waiting call whose tables the map has not had yet. Only these are checked, so that an open
+   * page can still scroll and switch users after a table has lost its rule.
    * @param {Selection} selection
    */
-  isNew(selection) {
-    return selection !== this.#shown && this.#calls.some((call) => call.selection.equals(selection));
+  withNewTables(selection) {
+    const isAwaited = selection !== this.#shown && this.#calls.some((call) => call.selection.equals(selection));
+    return isAwaited ? selection.tables.filter(({ table }) => !this.#knownTables.has(table)) : [];
+  }
+
+  /**
+   * Refuses a table that the rules do not list, and remembers the others.
+   * @param {Selector[]} selectors
+   * @param {string} keys Those of a user's `hello`.
+   */
+  checkTables(selectors, keys) {
+    const unlisted = selectors.find((selector) => !isListed(selector, keys));
+    if (unlisted) {
+      throw new RefusedError(`no rule grants the table "${unlisted.table}": check its name`, 403, "forbidden");
+    }
+    selectors.forEach(({ table }) => this.#knownTables.add(table));
   }
 
   get needsToken() {
@@ -2123,7 +2136,8 @@ class Connection {
   #messages;
   /** @type {number | undefined} */
   #heartbeat;
-  #checksTables = false;
+  /** @type {Selector[]} The selectors whose tables `hello` must list. */
+  #unchecked = [];
 
   /** @param {Session} session */
   constructor(session) {
@@ -2149,7 +2163,7 @@ class Connection {
   async #request({ token, calls }) {
     const session = this.#session;
     const { endpoint, options, resume, tokens } = session;
-    const { keys, rows, tables, after, window } = this.selection;
+    const { keys, rows, after, window } = this.selection;
     const { parameters = [], offer } = resume?.begin(this === session.successor, session.mayWait, calls) ?? {};
     this.offer = offer;
     this.window = window;
@@ -2159,8 +2173,8 @@ class Connection {
     if (window) {
       parameters.push(`window=${percentEncode(window)}`);
     }
-    this.#checksTables = tables.length > 0 && session.selections.isNew(this.selection);
-    if (this.#checksTables) {
+    this.#unchecked = session.selections.withNewTables(this.selection);
+    if (this.#unchecked.length > 0) {
       parameters.push("_keys=true");
     }
     const encoded = {
@@ -2187,9 +2201,8 @@ class Connection {
       if (visitor && this.credential?.token) {
         throw new Error("the token has not reached the server: does a proxy or a redirect drop the header Authorization?");
       }
-      const unlisted = this.#checksTables && keys && !visitor && this.selection.findUnlisted(keys);
-      if (unlisted) {
-        throw new RefusedError(`no rule grants the table "${unlisted}": check its name`, 403, "forbidden");
+      if (keys && !visitor) {
+        this.#session.selections.checkTables(this.#unchecked, keys);
       }
       this.#heartbeat = heartbeat;
     }

@@ -129,7 +129,7 @@ test("refuses unknown options and empty selectors", async (t) => {
   t.after(() => map.close());
   await map.ready;
   const unknown = [{ filter: { id: 1 } }, { tabel: "a" }, { getToken: () => "token" }];
-  for (const options of [...unknown, { table: null }, { table: "" }, { where: null, table: "a" }, { key: null }, { range: null }]) {
+  for (const options of [...unknown, { table: null }, { table: "" }, { where: null, table: "a" }, { key: null }, { range: null }, { last: null, table: "a" }]) {
     const mistake = { name: "TypeError", message: new RegExp(`"${Object.keys(options)[0]}".*key, prefix, range, table, where`) };
     assert.throws(() => new LiveMap(url, options).close(), mistake);
     await assert.rejects(take(1, watch(url, options)), mistake);

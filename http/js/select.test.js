@@ -63,10 +63,11 @@ test("select accepts the tables that may have rows", async (t) => {
 });
 
 test("an open map outlasts the rule of its table", async (t) => {
-  const { map } = await start(t, cut(listing("prefix=a/&prefix=b/") + state(2)), stay(listing("prefix=a/") + state(9)), LAST);
+  const { map } = await start(t, cut(listing("prefix=a/&prefix=b/") + state(2)), stay(listing("prefix=a/") + state(9)), stay(listing("prefix=a/&prefix=c/") + state(10)));
   await map.select(["a", "b"]);
   await until(map, () => map.bookmark === "e-9");
-  assert.equal(map.status, "live");
+  await map.select(["a", "b", "c"]);
+  assert.deepEqual([map.status, map.bookmark], ["live", "e-10"]);
 });
 
 test("the newest select settles the earlier ones", async (t) => {

@@ -5,7 +5,7 @@ import json
 import httpx
 import tracker
 from browser import browser
-from maps import Maps
+from maps import MapError, Maps
 from processes import LIMIT, eventually
 from teams import token
 from tracker import (
@@ -197,6 +197,15 @@ class RequestTest(tracker.Sqlite):
         self.assertGreater(cy.stream.seen.count("state"), 5)
         first, last = "comments/3", "issues/12"
         self.assertEqual(list(self.reader(CY, {"from": first, "to": last}).tags()), [key for key in keys if first <= key < last])
+
+    def test_select_rejects_a_table_without_a_rule(self):
+        self.commit(issue(1))
+        # Eve has no team, so the server watches none of her issues.
+        tab = self.enterContext(Maps()).open(self.serve_rules(MEMBERS, BY_TEAM, "table notes").url, token(sub=EVE))
+        for unknown in ["isues", "notes", {"table": "isues", "last": 5}]:
+            with self.assertRaisesRegex(MapError, 'no rule grants the table "(isues|notes)"'):
+                tab.call("select", ["clock", unknown])
+        self.assertEqual(list(tab.call("select", ["clock", "issues", {"table": "ISSUES", "last": 5}])), ["clock/1"])
 
     def test_digests_keep_grouped_rows(self):
         keys = self.interleave_groups()

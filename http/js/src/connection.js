@@ -1,14 +1,14 @@
 // One request of a watch, and the messages of its response.
 
 import { percentEncode } from "./bytes.js";
-import { RefusedError, request } from "./request.js";
+import { request } from "./request.js";
 import { messages } from "./sse.js";
 import { StreamClock } from "./status.js";
 import { startTimer, unlessAborted } from "./wait.js";
 /** @import { Session } from "./session.js" */
 /** @import { State } from "./states.js" */
 /** @import { Credential } from "./tokens.js" */
-/** @import { Message } from "./types.js" */
+/** @import { Message, Selector } from "./types.js" */
 
 export class Connection {
   #closer = new AbortController();
@@ -30,7 +30,8 @@ export class Connection {
   #messages;
   /** @type {number | undefined} */
   #heartbeat;
-  #checksTables = false;
+  /** @type {Selector[]} The selectors whose tables `hello` must list. */
+  #unchecked = [];
 
   /** @param {Session} session */
   constructor(session) {
@@ -57,7 +58,7 @@ export class Connection {
   async #request({ token, calls }) {
     const session = this.#session;
     const { endpoint, options, resume, tokens } = session;
-    const { keys, rows, tables, after, window } = this.selection;
+    const { keys, rows, after, window } = this.selection;
     const { parameters = [], offer } = resume?.begin(this === session.successor, session.mayWait, calls) ?? {};
     this.offer = offer;
     this.window = window;
@@ -67,8 +68,8 @@ export class Connection {
     if (window) {
       parameters.push(`window=${percentEncode(window)}`);
     }
-    this.#checksTables = tables.length > 0 && session.selections.isNew(this.selection);
-    if (this.#checksTables) {
+    this.#unchecked = session.selections.withNewTables(this.selection);
+    if (this.#unchecked.length > 0) {
       parameters.push("_keys=true");
     }
     const encoded = {
@@ -97,9 +98,8 @@ export class Connection {
         throw new Error("the token has not reached the server: does a proxy or a redirect drop the header Authorization?");
       }
       // A visitor learns only the public tables, and may select private ones before her login.
-      const unlisted = this.#checksTables && keys && !visitor && this.selection.findUnlisted(keys);
-      if (unlisted) {
-        throw new RefusedError(`no rule grants the table "${unlisted}": check its name`, 403, "forbidden");
+      if (keys && !visitor) {
+        this.#session.selections.checkTables(this.#unchecked, keys);
       }
       this.#heartbeat = heartbeat;
     }

@@ -48,9 +48,9 @@ export function checkOptions(options, known) {
     if (!known.includes(name)) {
       throw refusal(`the option "${name}" is unknown`);
     }
-    // The empty text is a key, and the prefix of all keys.
-    const isEmpty = ["key", "prefix"].includes(name) ? value === null : !value;
-    if (isEmpty && SELECTOR_OPTIONS.includes(name) && name !== "last") {
+    // The empty text is a key, and the prefix of all keys. `last: 0` has its own message.
+    const isEmpty = ["key", "prefix", "last"].includes(name) ? value === null : !value;
+    if (isEmpty && SELECTOR_OPTIONS.includes(name)) {
       throw refusal(`the option "${name}" is ${JSON.stringify(value)}: wait for its value, or leave it out`);
     }
   }

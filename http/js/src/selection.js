@@ -3,6 +3,7 @@
 import { Fallback } from "./fallback.js";
 import { tablePrefix } from "./keys.js";
 import { SELECTOR_OPTIONS, checkOptions, encodeKeys, encodeRows } from "./options.js";
+import { RefusedError } from "./request.js";
 /** @import { Options, Selector } from "./types.js" */
 
 /** A bookmark is valid only for its keys, so each selection has its own position. */
@@ -39,24 +40,6 @@ export class Selection {
   }
 
   /**
-   * Returns a table that has none of the keys in a `hello`.
-   * @param {string} keys
-   */
-  findUnlisted(keys) {
-    // Only the rules of `kvwatch serve` are sure to list whole tables.
-    if (!keys.split("&").every((part) => /^prefix=[^/]+\/$/.test(part))) {
-      return undefined;
-    }
-    const prefixes = new URLSearchParams(keys).getAll("prefix");
-    // With `where` or `last`, the server finds the table as SQL does: in any case, and with or without its schema.
-    const loosely = (/** @type {string} */ prefix) => prefix.toLowerCase().replace(/^.*\.|"/g, "");
-    return this.tables.find(({ table = "", where, last }) => {
-      const own = tablePrefix(table);
-      return where || last ? !prefixes.map(loosely).includes(loosely(own)) : !prefixes.includes(own);
-    })?.table;
-  }
-
-  /**
    * @param {string} bookmark
    * @param {string} [window]
    */
@@ -81,6 +64,21 @@ export class Selection {
   }
 }
 
+/**
+ * Whether the keys of a `hello` may have rows of a selector's table.
+ * @param {Selector} selector
+ * @param {string} keys
+ */
+function isListed({ table = "", where, last }, keys) {
+  // Only the rules of `kvwatch serve` are sure to list whole tables.
+  if (!keys.split("&").every((part) => /^prefix=[^/]+\/$/.test(part))) {
+    return true;
+  }
+  // With `where` or `last`, the server finds the table as SQL does: in any case, and with or without its schema.
+  const spell = (/** @type {string} */ prefix) => (where || last ? prefix.toLowerCase().replace(/^.*\.|"/g, "") : prefix);
+  return new URLSearchParams(keys).getAll("prefix").map(spell).includes(spell(tablePrefix(table)));
+}
+
 /** The selection whose rows a map shows, and the one that it wants. It fires `select` when that changes. */
 export class Selections extends EventTarget {
   /** The number of calls of `select` so far. */
@@ -99,6 +97,7 @@ export class Selections extends EventTarget {
   /** @type {{ number: number, selection: Selection, resolve: () => void, reject: (error: unknown) => void }[]} */
   #calls = [];
   #hasRetried = false;
+  #knownTables;
 
   /**
    * @param {Options} options
@@ -107,6 +106,7 @@ export class Selections extends EventTarget {
   constructor(options, beforeResolve) {
     super();
     this.#options = options;
+    this.#knownTables = new Set([options.table]);
     this.#beforeResolve = beforeResolve;
   }
 
@@ -144,12 +144,26 @@ export class Selections extends EventTarget {
   }
 
   /**
-   * Whether a call of `select` waits for the first rows of a selection. Only then are its tables checked, so that an open
-   * page survives a change of the rules.
+   * Returns the selectors of a waiting call whose tables the map has not had yet. Only these are checked, so that an open
+   * page can still scroll and switch users after a table has lost its rule.
    * @param {Selection} selection
    */
-  isNew(selection) {
-    return selection !== this.#shown && this.#calls.some((call) => call.selection.equals(selection));
+  withNewTables(selection) {
+    const isAwaited = selection !== this.#shown && this.#calls.some((call) => call.selection.equals(selection));
+    return isAwaited ? selection.tables.filter(({ table }) => !this.#knownTables.has(table)) : [];
+  }
+
+  /**
+   * Refuses a table that the rules do not list, and remembers the others.
+   * @param {Selector[]} selectors
+   * @param {string} keys Those of a user's `hello`.
+   */
+  checkTables(selectors, keys) {
+    const unlisted = selectors.find((selector) => !isListed(selector, keys));
+    if (unlisted) {
+      throw new RefusedError(`no rule grants the table "${unlisted.table}": check its name`, 403, "forbidden");
+    }
+    selectors.forEach(({ table }) => this.#knownTables.add(table));
   }
 
   get needsToken() {
