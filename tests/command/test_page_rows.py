@@ -141,7 +141,7 @@ class RowsTest(test_page.BrowserTest, CommandTest):
 
     def test_recent_changes_mark_a_cut(self):
         self.open()
-        self.sql("UPDATE items SET body = ?, qty = 1234567", "x" * 118)
+        self.sql("UPDATE items SET body = ?, qty = 1234567", "x" * 119)
         self.set("theme", "light")
         self.wait(lambda: len(self.texts("#recent li")) == 2)
         whole, cut = self.texts("#recent div:last-child")
@@ -280,6 +280,12 @@ class RowsTest(test_page.BrowserTest, CommandTest):
             self.browser.find_element(By.LINK_TEXT, key).click()
             self.wait(lambda key=key: self.texts(KEYS) == [key])
             self.assertEqual(self.text("hint"), "")
+
+    def test_the_spellings_include_mixed_keys(self):
+        self.open()
+        for search, key in [("items/1,2", "items/1,'2'"), ("items/1,x,y", "items/1,x%2Cy")]:
+            self.browser.get(f"http://{self.link.address}/#{search}")
+            self.wait(lambda key=key: key in self.texts("#hint a"))
 
     def test_a_search_without_a_table_gets_a_hint(self):
         self.sql("INSERT INTO items(id) VALUES(12345)")
