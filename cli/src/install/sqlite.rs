@@ -195,7 +195,8 @@ pub(super) fn remove(args: &Remove) -> Result<(), Error> {
     if !forgotten.is_empty() && !args.forget_columns {
         return Err(format!(
             "{file}: nothing was removed, because tail and serve would then show the columns of `{}` that `install \
-             --columns` hides: give those commands their own --columns, and confirm with --forget-columns",
+             --columns` hides: give those commands their own --columns, and confirm with --forget-columns. If the \
+             table was renamed, first run `install --columns` for its new name",
             Vec::from_iter(forgotten).join("`, `")
         )
         .into());
