@@ -212,6 +212,10 @@ class RuleSet:
         self.unserved = {name.table: Name(name.table, name.table) for name in self.names.values() if name.table not in tables}
         for name in self.unserved.values():
             self._draw_where(numbers, name)
+        for rule in self.loose_links():
+            # The start refuses an `id` that is only a part of its own table's key, unless the rule tests the rest.
+            if self.names[rule.name].table == self.names[rule.source].table and Comparison("id", rule.source, "id") in rule.joins:
+                rule.conditions.append(Condition(rule.name, "seat", "!=NULL"))
         if "aliases" not in refused:
             for name in self.served():
                 self._repeat_where(name)

@@ -108,6 +108,17 @@ class BothDatabases(Edits):
         served = [self.rows("issues", BOB) + self.rows("Board", BOB) for _ in self.serve_each_edit(*board, *child)]
         self.assertEqual(served, [["2", "12"], ["1", "12"], ["12", "12"]])
 
+    def test_edits_keep_rows_with_empty_keys(self):
+        self.commit("CREATE TABLE pages(slug text, locale text, owner text, tag text, PRIMARY KEY(slug, locale))")
+        self.commit(f"INSERT INTO pages VALUES('', 'de', '{ANN}', 'a'), ('a,b', '', '{ANN}', 'b')")
+        self.install("clock", "pages", "notes")
+        lines = ["key pages=", "grant pages.owner=token.sub", "grant pages if tag=open", "key notes=", "grant notes.org=pages.slug and notes.tag=pages.locale"]
+        self.serve_rules(self.write_rules(apply(lines, self.refusals(lines)[0][-1])))
+        ann, bob = readers = self.readers(ANN, BOB)
+        self.assertEqual([list(ann.tags()), bob.tags()], [["pages/'',de", "pages/a%2Cb,''"], {}])
+        moved = self.effects(readers, f"UPDATE pages SET owner = '{BOB}' WHERE slug = ''")
+        self.assertEqual(moved, [{"pages/'',de": None}, {"pages/'',de": "a"}])
+
 
 class PostgresTest(BothDatabases, tracker.Postgres):
     pass
@@ -164,6 +175,12 @@ class ChildrenTest(BothDatabases, tracker.Sqlite):
         served = [self.rows("comments", EVE) + self.rows("feed", EVE) for _ in self.serve_each_edit(*FEED, *alias, "grant comments.issue_id=feed.id")]
         self.assertEqual(served, [["", "2"], ["2", "2"], ["2", "2"]])
 
+    def test_the_same_row_needs_no_tenant(self):
+        self.commit("CREATE TABLE boards(tenant integer, id integer, PRIMARY KEY(tenant, id))")
+        self.commit("CREATE TABLE cards(board integer, n integer, tenant integer, tag text, PRIMARY KEY(board, n), FOREIGN KEY(tenant, board) REFERENCES boards)")
+        lines = ["key cards=", "grant cards.tag=token.sub", "grant cards", "key issues=", "grant issues.project_id=cards.board and issues.owner=cards.n"]
+        self.assertEqual([self.refusals(apply(lines, edit)) for edit in self.refusals(lines)[0]], [[]] * 3)
+
     def test_flags_get_flags_to_paste(self):
         lines = [MEMBERS, "key issues=", BY_TEAM, PUBLIC, COMMENTS]
         edit = printed_edits(self.refusal(*lines))[0][-1]
@@ -197,6 +214,20 @@ class AliasTest(Edits, tracker.Sqlite):
         for more in [["where issues.deleted_at=NULL"], ["where issues.sharing=team"], ["where issues.sharing=team", "where seen.sharing!=NULL"]]:
             served = [[self.rows(table, EVE)[0] for table in ["issues", "comments", "feed"]] for _ in self.serve_each_edit(*FEED, *seen, *more, "grant feed")]
             self.assertEqual(served, [["1", "1", "1"], ["1", "1", "12"]])
+
+    def test_two_aliases_get_their_edits_in_turn(self):
+        self.commit(issue(3, sharing="public", deleted_at="today"))
+        lines = [*FEED, "grant feed if deleted_at=NULL", "where issues.deleted_at=NULL", "alias trash=issues", "grant trash if sharing=public"]
+        for _ in range(2):
+            (edits,) = self.refusals(lines)
+            lines = apply(lines, edits[-1])
+        self.serve_rules(self.write_rules(lines))
+        self.assertEqual([self.rows(table, EVE)[0] for table in ["issues", "feed", "trash"]], ["1", "12", "13"])
+
+    def test_several_values_move_only_with_a_key(self):
+        self.commit("CREATE TABLE seats(owner text, role text)")
+        lines = ["where seats.role=a", "where seats.role=b", "grant seats.owner=token.sub", "alias mates=seats", "grant mates"]
+        self.assertRegex(self.refusal(*lines), "'mates.role=b'\n  If .* a primary key")
 
     def test_both_edits_work_for_memberships(self):
         self.commit("UPDATE members SET tag = 'owner' WHERE id IN (1, 2)", insert("people", id=7), insert("people", id=9))

@@ -67,6 +67,15 @@ class Tenants(Leaks):
         self.serve_rules(*BOARDS, "key cards=", "grant cards.board=boards.id and cards.tenant=boards.tenant")
         self.assertEqual(self.rows("cards", ANN), ["cards/1"])
 
+    def test_a_set_needs_the_whole_primary_key(self):
+        self.create_tenants()
+        seen = ["set seen=boards", "grant seen.owner=token.sub", "key boards="]
+        remedy = re.search("compare `(.*?)`", self.refused(*seen, "grant boards.id=seen.id"))[1]
+        self.serve_rules(*seen, f"grant {remedy}")
+        self.assertEqual(self.rows("boards", ANN), ["boards/1,1"])
+        self.serve_as_meant(*seen, replacing="grant boards.id=seen.id")
+        self.assertEqual(self.rows("boards", ANN), ["boards/1,1", "boards/2,1"])
+
     def test_a_uuid_without_its_tenant_starts(self):
         self.commit(
             "CREATE TABLE boards(tenant integer, id uuid, owner integer, tag text, PRIMARY KEY(tenant, id))",

@@ -37,6 +37,12 @@ impl Tuple {
         Some(Self(value.into()))
     }
 
+    /// The values of a primary key, as it stands in a row's key.
+    pub(super) fn from_primary_key(key: &[u8]) -> Self {
+        let values = Vec::from_iter(key.split(|byte| *byte == b','));
+        Self(values.join(AND.as_bytes()).into())
+    }
+
     /// Appends the values of another tuple.
     pub(super) fn and(&self, rest: Self) -> Self {
         match (&*self.0, &*rest.0) {

@@ -81,6 +81,9 @@ pub(super) struct Rule {
     /// The own columns that must equal those of the `source`, in the same order.
     pub(super) joined: Vec<Compared>,
     pub(super) source: Option<Source>,
+    /// Whether each row is its own parent under another name, as in `issues.id=seen.id`. The primary key then names
+    /// the parent, so that a row whose key has NULL or empty text still matches itself.
+    pub(super) follows_same_row: bool,
     pub(super) row_conditions: Vec<Condition>,
     pub(super) token_conditions: Vec<args::Condition>,
     /// The edges that must give the user a row.

@@ -69,7 +69,6 @@ pub(super) async fn derive(
         Err(error) => return Err(error.to_string().into()),
     };
     if !findings.leaks.is_empty() && refuses_leaks(keys, &plan, earlier) {
-        // All leaks are named at once, so that one round of edits is enough.
         for leak in &findings.leaks {
             say_with_lines(&leak.message, &leak.edits);
         }

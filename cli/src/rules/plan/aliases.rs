@@ -17,7 +17,7 @@ impl Planner<'_> {
         let table = &self.policy.tables[nth];
         let ignores = |rule: &Rule, column: &str| {
             let mut tests = table.conditions.iter().chain(&rule.row_conditions);
-            !tests.any(|test| test.column == column) && !self.follows_same_row(rule)
+            !tests.any(|test| test.column == column) && !rule.follows_same_row
         };
         let rules = self.policy.rules_for(nth);
         let ignored = self.where_flags.iter().filter(|(name, column, _)| {
@@ -35,28 +35,22 @@ impl Planner<'_> {
         }
         let hidden = format!("1. Hide these rows in `{name}` too.");
         let mut edits = repeat.lines(&hidden, &alias.label);
-        let shown = format!(
-            "2. If `{name}` is meant to show them, move the `where` into the rules of `{original}` and of each of its \
-             sets. Whoever reads `{name}` then gets these rows, and so does --token-file."
-        );
-        let moved = self.move_where(original, &ignored, ignored.len() > columns.len());
-        edits.extend(moved.lines(&shown, &alias.label));
+        let has_alternatives = ignored.len() > columns.len();
+        if has_alternatives && self.key(nth).next().is_none() {
+            edits.push(format!("  If `{name}` is meant to show them, give `{original}` a primary key to get a second edit."));
+        } else {
+            let shown = format!(
+                "2. If `{name}` is meant to show them, move the `where` into the rules of `{original}` and of each of its \
+                 sets. The readers of each alias without a test of its own then get these rows, and so does --token-file."
+            );
+            let moved = self.move_where(original, &ignored, has_alternatives);
+            edits.extend(moved.lines(&shown, &alias.label));
+        }
         let text = format!(
             "`{name}` does not test the `where` of `{original}`, so it would serve the rows that `{original}` hides. \
-             Choose one of these edits:"
+             Choose one edit. The next start then checks the other aliases and the children of `{original}`"
         );
         Some(Leak::new(&alias.label, text, edits))
-    }
-
-    /// Whether each row is its own parent, as in `feed.id=seen.id`. The parent's conditions then hold for it.
-    fn follows_same_row(&self, rule: &Rule) -> bool {
-        let tables = &self.policy.tables;
-        rule.parent().is_some_and(|parent| {
-            let mut pairs = rule.joined.iter().zip(&parent.columns);
-            tables[parent.table].original == tables[rule.table].original
-                && self.identifies_row(parent)
-                && pairs.all(|(own, (other, _))| own.name == *other)
-        })
     }
 
     /// Removes lines of `where` from a table, and keeps them in force for the table and its sets.

@@ -70,7 +70,7 @@ impl<'a> Children<'a> {
             let table = &self.planner.policy.tables[parent];
             let text = format!(
                 "once `{}` has a second rule or a set, its children must compare with a set. Otherwise, each rule that \
-                 shows rows of `{}` also hands out their children. Choose who gets {} with one of these edits:",
+                 shows rows of `{}` also hands out their children. Choose one edit, which says who gets {}",
                 table.original,
                 table.name,
                 self.table_names(children),
@@ -84,7 +84,8 @@ impl<'a> Children<'a> {
         let tables = &self.planner.policy.tables;
         let mut choices = Vec::new();
         for (nth, set) in tables.iter().enumerate() {
-            if set.is_set && set.original == tables[parent].original && self.fits(parent, nth) {
+            if set.is_set && set.original == tables[parent].original && self.can_follow(parent, nth)
+            {
                 let rules = set.rules.clone().collect();
                 choices.push(Choice {
                     set: Some(nth),
@@ -107,7 +108,7 @@ impl<'a> Children<'a> {
     }
 
     /// Whether the children can follow a set. It may depend on one of them, or have too many rules for a membership.
-    fn fits(&self, parent: usize, set: usize) -> bool {
+    fn can_follow(&self, parent: usize, set: usize) -> bool {
         let planner = self.planner;
         let has_public = planner.flags_for(set).iter().any(|rule| rule.is_public);
         let mut keys = planner.keys.clone();
@@ -142,17 +143,18 @@ impl<'a> Children<'a> {
             let Some(first) = children.first() else {
                 continue;
             };
-            let (parents, leaves): (Vec<usize>, Vec<usize>) = children.iter().partition(|id| {
-                self.by_parent
-                    .contains_key(&planner.policy.rules[**id].table)
-            });
+            let (refused_children, leaves): (Vec<usize>, Vec<usize>) =
+                children.iter().partition(|id| {
+                    self.by_parent
+                        .contains_key(&planner.policy.rules[**id].table)
+                });
             let mut set = self.set_name(parent, is_public);
             if is_public && !self.has_public(&choice.rules) {
                 move_rules(&mut edit, &self.public_rules(parent, choice), &set);
-            } else if parents.is_empty() {
+            } else if refused_children.is_empty() {
                 set.clone_from(&chosen);
             } else if set != chosen {
-                // The edits of the `parents` use this name.
+                // These children are refused parents too, and their own edits use this name.
                 edit.add_set(&set, choice.set.unwrap_or(parent));
                 let keyword = planner.flags[*first].keyword();
                 edit.add(format!(

@@ -157,5 +157,9 @@ pub(super) fn rewrite(rule: &RuleFlag, table: &str, source: Option<&str>) -> Str
 pub(super) fn with_conditions(rule: &RuleFlag, conditions: &[String]) -> String {
     let is_first = rule.columns.is_empty() && rule.claims.is_empty() && rule.roles.is_empty();
     let word = if is_first { "if" } else { "and" };
-    format!("{} {word} {}", rule.label.line, conditions.join(" and "))
+    format!(
+        "{} {word} {}",
+        rewrite(rule, &rule.table, None),
+        conditions.join(" and ")
+    )
 }

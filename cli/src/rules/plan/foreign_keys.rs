@@ -1,4 +1,4 @@
-//! Rules that compare only a part of a foreign key, and so may match the rows of other tenants.
+//! Rules that compare only a part of a key, and so may match the rows of other tenants.
 
 use kvwatch_rows::schema::{Column, ForeignKey, Kind};
 
@@ -9,12 +9,35 @@ use crate::args::RuleFlag;
 use crate::rules::policy::{Claim, Rule};
 
 impl Planner<'_> {
+    /// Refuses `projects.id=seen.id` for a set of `projects` if the primary key has further columns that the rule ignores.
+    pub(super) fn id_of_own_table(&self, rule: &Rule, flag: &RuleFlag) -> Option<Leak> {
+        let source = self.policy.source(rule)?;
+        let tables = &self.policy.tables;
+        let is_id = |name: &str| name.eq_ignore_ascii_case("id");
+        let mut pairs = rule.joined.iter().zip(&source.columns);
+        let compares_ids = pairs.any(|(own, (other, _))| is_id(&own.name) && is_id(other));
+        let key = Vec::from_iter(self.key(rule.table).map(|column| &*column.name));
+        let ignored = key.iter().filter(|name| self.ignores(rule, name));
+        let tests = Vec::from_iter(ignored.map(|name| format!("{name}!=NULL")));
+        let is_own = tables[source.table].original == tables[rule.table].original;
+        if !is_own || !compares_ids || !key.iter().any(|name| is_id(name)) || tests.is_empty() {
+            return None;
+        }
+        let text = format!(
+            "`id` is only a part of the primary key, so users would also get each other row with the same `id`: compare \
+             `{}`. If you mean it, write `{}`",
+            self.same_row(rule.table, &flag.table, self.typed_name(source.table)),
+            with_conditions(flag, &tests),
+        );
+        Some(Leak::new(&rule.label, text, Vec::new()))
+    }
+
     /// Refuses a compared column that references `id`, if the rule ignores another column of that foreign key.
     pub(super) fn id_without_tenant(&self, rule: &Rule, flag: &RuleFlag) -> Option<Leak> {
         let source = self.policy.source(rule);
         // An issuer's `sub` is unique in all its tenants. Only an application that numbers its users may repeat one.
         let is_global = |claim: &Claim| names_user(claim) && claim.column.kind != Kind::Integer;
-        if rule.claims.iter().any(is_global) {
+        if rule.follows_same_row || rule.claims.iter().any(is_global) {
             return None;
         }
         // The whole key of a parent is unique, whichever table the foreign key references.
@@ -26,11 +49,7 @@ impl Planner<'_> {
             rule.compared()
                 .any(|own| own.name.eq_ignore_ascii_case(name))
         };
-        let is_ignored = |name: &&str| {
-            let mut conditions = rule.row_conditions.iter().chain(&table.conditions);
-            !is_compared(name)
-                && !conditions.any(|condition| condition.column.eq_ignore_ascii_case(name))
-        };
+        let is_ignored = |name: &&str| self.ignores(rule, name);
         let is_partial_id = |column: &Column, key: &ForeignKey| {
             pair(column, key).is_some_and(|(_, referenced)| referenced.eq_ignore_ascii_case("id"))
                 && !column.foreign_keys.iter().any(|key| key.is_unique_alone)
@@ -78,6 +97,18 @@ impl Planner<'_> {
                 names.filter(is_ignored).collect(),
             )
         })
+    }
+
+    /// Whether a rule neither compares nor tests a column.
+    fn ignores(&self, rule: &Rule, name: &str) -> bool {
+        let table = &self.policy.tables[rule.table];
+        let tested = rule
+            .row_conditions
+            .iter()
+            .chain(&table.conditions)
+            .map(|test| &test.column);
+        let mut used = rule.compared().map(|own| &own.name).chain(tested);
+        !used.any(|used| used.eq_ignore_ascii_case(name))
     }
 
     fn foreign_keys(&self, table: usize) -> impl Iterator<Item = (&Column, &ForeignKey)> {

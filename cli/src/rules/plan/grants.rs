@@ -176,6 +176,7 @@ impl<'a> Planner<'a> {
             claims: Vec::new(),
             joined: Vec::new(),
             source: None,
+            follows_same_row: false,
             row_conditions: self.rule_conditions(nth, flag)?,
             token_conditions: flag.claims.clone(),
             roles: Vec::new(),
@@ -204,6 +205,9 @@ impl<'a> Planner<'a> {
                 }
             }
         }
+        rule.follows_same_row = source
+            .as_ref()
+            .is_some_and(|edge| self.is_same_row(&rule, edge));
         rule.source = source.map(|edge| self.source(edge, &rule)).transpose()?;
         for name in &flag.roles {
             let role = self.add_edge(self.edge_from(name)?)?;
@@ -314,6 +318,16 @@ impl<'a> Planner<'a> {
             .is_some_and(|parent| !self.identifies_row(parent));
         let reads_one_column = rule.compared().count() == 1 && rule.row_conditions.is_empty();
         has_links && reads_one_column && self.grants_single_rows(rule)
+    }
+
+    /// Whether a rule compares exactly its table's primary key with that of another name for the table.
+    fn is_same_row(&self, rule: &Rule, edge: &Edge) -> bool {
+        let tables = &self.policy.tables;
+        let mut pairs = rule.joined.iter().zip(&edge.columns);
+        tables[edge.table].original == tables[rule.table].original
+            && self.identifies_row(edge)
+            && edge.columns.len() == self.key(edge.table).count()
+            && pairs.all(|(own, (other, _))| own.name == *other && own.list.is_none())
     }
 
     /// Whether the columns of an edge cover the key of its table.

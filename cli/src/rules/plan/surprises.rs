@@ -42,20 +42,24 @@ impl Planner<'_> {
     pub(super) fn find_surprises(&self) -> Findings {
         let mut findings = Findings::default();
         let children = Children::find(self);
-        let mut edits_overlap = false;
+        // Two edits of one table's `where` would repeat its rules, each with only some conditions. The edit of an alias
+        // would also miss the new set of a parent. Both would expose rows, so the later refusals wait for the next start.
+        let mut edited = BTreeSet::new();
         for alias in self.keys.rules.names() {
-            if let Some(leak) = self.ignored_where(alias) {
+            if let Some(leak) = self.ignored_where(alias)
+                && edited.insert(self.spell(self.keys.rules.original(&alias.name)))
+            {
                 findings.leaks.push(leak);
-                let original = self.keys.rules.original(&alias.name);
-                edits_overlap |= children.involve(&self.spell(original));
             }
         }
-        // The edit of an alias would miss the new set of a parent, which would lose its `where`. The children then wait.
-        if !edits_overlap {
+        if !edited.iter().any(|table| children.involve(table)) {
             findings.leaks.extend(children.leaks());
         }
         let rules = self.policy.rules.iter().zip(&self.flags);
-        let partial_keys = rules.filter_map(|(rule, flag)| self.id_without_tenant(rule, flag));
+        let partial_keys = rules.filter_map(|(rule, flag)| {
+            self.id_of_own_table(rule, flag)
+                .or_else(|| self.id_without_tenant(rule, flag))
+        });
         findings.leaks.extend(partial_keys);
         for flag in &self.keys.columns {
             self.check_columns_of_set(flag, &mut findings);

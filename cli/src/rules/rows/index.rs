@@ -120,7 +120,12 @@ impl Index {
         place.groups.sort_unstable();
         place.groups.dedup();
         for id in &level.heirs {
-            if let Some(parent) = policy.rules[*id].parent() {
+            let heir = &policy.rules[*id];
+            if heir.follows_same_row {
+                place
+                    .names
+                    .push((*id, Tuple::from_primary_key(row.primary_key)));
+            } else if let Some(parent) = heir.parent() {
                 place
                     .names
                     .extend(granted(parent, row)?.map(|name| (*id, name)));
@@ -147,7 +152,11 @@ impl Index {
             return Ok(());
         }
         let claimed = compared(rule.claims.iter().map(|claim| &claim.column), row)?;
-        let mut joined = compared(rule.joined.iter(), row)?;
+        let mut joined = if rule.follows_same_row {
+            vec![Tuple::from_primary_key(row.primary_key)]
+        } else {
+            compared(rule.joined.iter(), row)?
+        };
         if rule.parent().is_some() {
             place
                 .parents
