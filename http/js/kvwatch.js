@@ -1361,16 +1361,20 @@ class Selection {
 }
 
 /**
- * Whether the keys of a `hello` may have rows of a selector's table.
- * @param {Selector} selector
- * @param {string} keys
+ * Refuses a table that the keys of a `hello` do not list. An older server sends no keys.
+ * @param {Selector[]} selectors
  */
-function isListed({ table = "", where, last }, keys) {
+function checkTables(selectors, keys = "") {
   if (!keys.split("&").every((part) => /^prefix=[^/]+\/$/.test(part))) {
-    return true;
+    return;
   }
-  const spell = (/** @type {string} */ prefix) => (where || last ? prefix.toLowerCase().replace(/^.*\.|"/g, "") : prefix);
-  return new URLSearchParams(keys).getAll("prefix").map(spell).includes(spell(tablePrefix(table)));
+  const listed = new URLSearchParams(keys).getAll("prefix");
+  for (const { table = "", where, last } of selectors) {
+    const spell = (/** @type {string} */ prefix) => (where || last ? prefix.toLowerCase().replace(/^.*\.|"/g, "") : prefix);
+    if (!listed.map(spell).includes(spell(tablePrefix(table)))) {
+      throw new RefusedError(`no rule grants the table "${table}": check its name`, 403, "forbidden");
+    }
+  }
 }
 
 /** The selection whose rows a map shows, and the one that it wants. It fires `select` when that changes. */
@@ -1391,7 +1395,8 @@ class Selections extends EventTarget {
   /** @type {{ number: number, selection: Selection, resolve: () => void, reject: (error: unknown) => void }[]} */
   #calls = [];
   #hasRetried = false;
-  #knownTables;
+  /** @type {Set<string | undefined>} */
+  #knownTables = new Set();
 
   /**
    * @param {Options} options
@@ -1400,7 +1405,6 @@ class Selections extends EventTarget {
   constructor(options, beforeResolve) {
     super();
     this.#options = options;
-    this.#knownTables = new Set([options.table]);
     this.#beforeResolve = beforeResolve;
   }
 
@@ -1445,17 +1449,9 @@ class Selections extends EventTarget {
     return isAwaited ? selection.tables.filter(({ table }) => !this.#knownTables.has(table)) : [];
   }
 
-  /**
-   * Refuses a table that the rules do not list, and remembers the others.
-   * @param {Selector[]} selectors
-   * @param {string} keys Those of a user's `hello`.
-   */
-  checkTables(selectors, keys) {
-    const unlisted = selectors.find((selector) => !isListed(selector, keys));
-    if (unlisted) {
-      throw new RefusedError(`no rule grants the table "${unlisted.table}": check its name`, 403, "forbidden");
-    }
-    selectors.forEach(({ table }) => this.#knownTables.add(table));
+  /** @param {Selection} selection The server has accepted it for a user. */
+  noteTables(selection) {
+    selection.tables.forEach(({ table }) => this.#knownTables.add(table));
   }
 
   get needsToken() {
@@ -2201,8 +2197,9 @@ class Connection {
       if (visitor && this.credential?.token) {
         throw new Error("the token has not reached the server: does a proxy or a redirect drop the header Authorization?");
       }
-      if (keys && !visitor) {
-        this.#session.selections.checkTables(this.#unchecked, keys);
+      if (!visitor) {
+        checkTables(this.#unchecked, keys);
+        this.#session.selections.noteTables(this.selection);
       }
       this.#heartbeat = heartbeat;
     }

@@ -70,6 +70,16 @@ test("an open map outlasts the rule of its table", async (t) => {
   assert.deepEqual([map.status, map.bookmark], ["live", "e-10"]);
 });
 
+test("a login makes a visitor's tables known", async (t) => {
+  const { url } = await serve(t, cut(listing("prefix=a/", { visitor: true }) + state(2)), stay(hello() + state(3)), stay(listing("prefix=a/&prefix=c/") + state(4)));
+  const map = new LiveMap(url);
+  t.after(() => map.close());
+  await map.select(["a", "b"]);
+  await until(map, () => map.bookmark === "e-3");
+  await map.select(["a", "b", "c"]);
+  assert.equal(map.bookmark, "e-4");
+});
+
 test("the newest select settles the earlier ones", async (t) => {
   const [first, second] = [held(hello()), held(hello())];
   const { map, requests } = await open(t, stay(EMPTY), first, second);

@@ -2,6 +2,7 @@
 
 import { percentEncode } from "./bytes.js";
 import { request } from "./request.js";
+import { checkTables } from "./selection.js";
 import { messages } from "./sse.js";
 import { StreamClock } from "./status.js";
 import { startTimer, unlessAborted } from "./wait.js";
@@ -98,8 +99,9 @@ export class Connection {
         throw new Error("the token has not reached the server: does a proxy or a redirect drop the header Authorization?");
       }
       // A visitor learns only the public tables, and may select private ones before her login.
-      if (keys && !visitor) {
-        this.#session.selections.checkTables(this.#unchecked, keys);
+      if (!visitor) {
+        checkTables(this.#unchecked, keys);
+        this.#session.selections.noteTables(this.selection);
       }
       this.#heartbeat = heartbeat;
     }

@@ -65,18 +65,22 @@ export class Selection {
 }
 
 /**
- * Whether the keys of a `hello` may have rows of a selector's table.
- * @param {Selector} selector
- * @param {string} keys
+ * Refuses a table that the keys of a `hello` do not list. An older server sends no keys.
+ * @param {Selector[]} selectors
  */
-function isListed({ table = "", where, last }, keys) {
+export function checkTables(selectors, keys = "") {
   // Only the rules of `kvwatch serve` are sure to list whole tables.
   if (!keys.split("&").every((part) => /^prefix=[^/]+\/$/.test(part))) {
-    return true;
+    return;
   }
-  // With `where` or `last`, the server finds the table as SQL does: in any case, and with or without its schema.
-  const spell = (/** @type {string} */ prefix) => (where || last ? prefix.toLowerCase().replace(/^.*\.|"/g, "") : prefix);
-  return new URLSearchParams(keys).getAll("prefix").map(spell).includes(spell(tablePrefix(table)));
+  const listed = new URLSearchParams(keys).getAll("prefix");
+  for (const { table = "", where, last } of selectors) {
+    // With `where` or `last`, the server finds the table as SQL does: in any case, and with or without its schema.
+    const spell = (/** @type {string} */ prefix) => (where || last ? prefix.toLowerCase().replace(/^.*\.|"/g, "") : prefix);
+    if (!listed.map(spell).includes(spell(tablePrefix(table)))) {
+      throw new RefusedError(`no rule grants the table "${table}": check its name`, 403, "forbidden");
+    }
+  }
 }
 
 /** The selection whose rows a map shows, and the one that it wants. It fires `select` when that changes. */
@@ -97,7 +101,8 @@ export class Selections extends EventTarget {
   /** @type {{ number: number, selection: Selection, resolve: () => void, reject: (error: unknown) => void }[]} */
   #calls = [];
   #hasRetried = false;
-  #knownTables;
+  /** @type {Set<string | undefined>} */
+  #knownTables = new Set();
 
   /**
    * @param {Options} options
@@ -106,7 +111,6 @@ export class Selections extends EventTarget {
   constructor(options, beforeResolve) {
     super();
     this.#options = options;
-    this.#knownTables = new Set([options.table]);
     this.#beforeResolve = beforeResolve;
   }
 
@@ -153,17 +157,9 @@ export class Selections extends EventTarget {
     return isAwaited ? selection.tables.filter(({ table }) => !this.#knownTables.has(table)) : [];
   }
 
-  /**
-   * Refuses a table that the rules do not list, and remembers the others.
-   * @param {Selector[]} selectors
-   * @param {string} keys Those of a user's `hello`.
-   */
-  checkTables(selectors, keys) {
-    const unlisted = selectors.find((selector) => !isListed(selector, keys));
-    if (unlisted) {
-      throw new RefusedError(`no rule grants the table "${unlisted.table}": check its name`, 403, "forbidden");
-    }
-    selectors.forEach(({ table }) => this.#knownTables.add(table));
+  /** @param {Selection} selection The server has accepted it for a user. */
+  noteTables(selection) {
+    selection.tables.forEach(({ table }) => this.#knownTables.add(table));
   }
 
   get needsToken() {
