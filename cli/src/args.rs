@@ -33,7 +33,7 @@ pub(crate) use self::install::{Install, Remove};
 pub(crate) use self::jwt::Jwt;
 pub(crate) use self::keys::Keys;
 pub(crate) use self::label::Label;
-pub(crate) use self::rules::{Alias, Comparison, Operand, RuleFlag};
+pub(crate) use self::rules::{Comparison, Operand, RuleFlag};
 pub(crate) use self::serve::{Serve, VISITOR};
 
 /// Follow a SQLite file, a PostgreSQL database, an etcd cluster or a kvwatch server.

@@ -215,19 +215,19 @@ class AliasTest(Edits, tracker.Sqlite):
             served = [[self.rows(table, EVE)[0] for table in ["issues", "comments", "feed"]] for _ in self.serve_each_edit(*FEED, *seen, *more, "grant feed")]
             self.assertEqual(served, [["1", "1", "1"], ["1", "1", "12"]])
 
-    def test_two_aliases_get_their_edits_in_turn(self):
+    def test_two_aliases_share_one_refusal(self):
         self.commit(issue(3, sharing="public", deleted_at="today"))
         lines = [*FEED, "grant feed if deleted_at=NULL", "where issues.deleted_at=NULL", "alias trash=issues", "grant trash if sharing=public"]
-        for _ in range(2):
-            (edits,) = self.refusals(lines)
-            lines = apply(lines, edits[-1])
-        self.serve_rules(self.write_rules(lines))
-        self.assertEqual([self.rows(table, EVE)[0] for table in ["issues", "feed", "trash"]], ["1", "12", "13"])
+        served = []
+        for edit in self.serve_each_edit(*lines):
+            self.assertIn("`feed` and `trash`", edit.effect)
+            served.append([self.rows(table, EVE)[0] for table in ["issues", "feed", "trash"]])
+        self.assertEqual(served, [["1", "1", "1"], ["1", "12", "13"]])
 
     def test_several_values_move_only_with_a_key(self):
         self.commit("CREATE TABLE seats(owner text, role text)")
         lines = ["where seats.role=a", "where seats.role=b", "grant seats.owner=token.sub", "alias mates=seats", "grant mates"]
-        self.assertRegex(self.refusal(*lines), "'mates.role=b'\n  If .* a primary key")
+        self.assertRegex(self.refusal(*lines), "'mates.role=b'\n  To get .* a primary key")
 
     def test_both_edits_work_for_memberships(self):
         self.commit("UPDATE members SET tag = 'owner' WHERE id IN (1, 2)", insert("people", id=7), insert("people", id=9))
@@ -279,7 +279,7 @@ class DrawnTest(Files, teams.SqliteTeams):
         for numbers, oracle, lines in self.draw("children and aliases"):
             # The edit of an alias may give its table a set, or keep the children waiting.
             while refusals := self.refusals(lines):
-                count += "move the `where`" in refusals[0][-1].effect
-                lines = apply(lines, *[edits[-1] for edits in refusals[: 1 if "move the `where`" in refusals[0][-1].effect else None]])
+                count += "Move the `where`" in refusals[0][-1].effect
+                lines = apply(lines, *[edits[-1] for edits in refusals])
             self.assert_same_rows(numbers, oracle, lines)
         self.assertGreater(count, 2)

@@ -11,46 +11,63 @@ use crate::args;
 use crate::rules::policy::Rule;
 
 impl Planner<'_> {
-    /// Refuses an alias, or a set of an alias, that gets rows without a test of a column.
-    pub(super) fn ignored_where(&self, alias: &args::Alias) -> Option<Leak> {
-        let nth = self.find(&alias.name)?;
+    /// Refuses the aliases of a table, and their sets, that get rows without a test of a column.
+    ///
+    /// They share one refusal, because moving the table's `where` affects all of them.
+    pub(super) fn ignored_where(&self, original: &str) -> Option<Leak> {
+        let mut repeat = Edit::new(self);
+        let mut refused = Vec::new();
+        let mut columns = BTreeSet::new();
+        let wheres = self
+            .where_flags
+            .iter()
+            .filter(|(name, ..)| name == original);
+        for alias in self.keys.rules.names() {
+            for (_, column, flag) in wheres.clone() {
+                if self.skips_test(self.find(&alias.name)?, original, column) {
+                    repeat.add(format!("where {}.{}", alias.name, flag.on_column()));
+                    refused.push(alias);
+                    columns.insert(column);
+                }
+            }
+        }
+        let first = *refused.first()?;
+        let names = BTreeSet::from_iter(refused.iter().map(|alias| &*alias.name));
+        let names = Vec::from_iter(names).join("` and `");
+        let hidden = format!(
+            "1. Hide these rows in `{names}` too. Leave out an alias that is meant to show them."
+        );
+        let mut edits = repeat.lines(&hidden, &first.label);
+        let ignored = wheres.filter(|(_, column, _)| columns.contains(column));
+        let ignored = Vec::from_iter(ignored.map(|(.., flag)| *flag));
+        let has_alternatives = ignored.len() > columns.len();
+        if has_alternatives && self.key(self.find(&first.name)?).next().is_none() {
+            edits.push(format!(
+                "  To get an edit that shows them, give `{original}` a primary key."
+            ));
+        } else {
+            let shown = format!(
+                "2. Move the `where` into the rules of `{original}` and of each of its sets. Whoever reads `{names}` then \
+                 gets these rows, and so does --token-file."
+            );
+            let moved = self.move_where(original, &ignored, has_alternatives);
+            edits.extend(moved.lines(&shown, &first.label));
+        }
+        let text = format!(
+            "without a test of the `where` of `{original}`, `{names}` would serve the rows that it hides. Choose one edit. \
+             The next start then checks the children of `{original}`"
+        );
+        Some(Leak::new(&first.label, text, edits))
+    }
+
+    /// Whether table `nth` is a name for `original`, and has a rule that grants rows without a test of this column.
+    fn skips_test(&self, nth: usize, original: &str, column: &str) -> bool {
         let table = &self.policy.tables[nth];
-        let ignores = |rule: &Rule, column: &str| {
+        let skips = |rule: &Rule| {
             let mut tests = table.conditions.iter().chain(&rule.row_conditions);
             !tests.any(|test| test.column == column) && !rule.follows_same_row
         };
-        let rules = self.policy.rules_for(nth);
-        let ignored = self.where_flags.iter().filter(|(name, column, _)| {
-            *name == table.original && rules.iter().any(|rule| ignores(rule, column))
-        });
-        let (columns, ignored): (BTreeSet<_>, Vec<_>) =
-            ignored.map(|(_, column, flag)| (column, *flag)).unzip();
-        if ignored.is_empty() {
-            return None;
-        }
-        let (name, original) = (&alias.name, &table.original);
-        let mut repeat = Edit::new(self);
-        for flag in &ignored {
-            repeat.add(format!("where {name}.{}", flag.on_column()));
-        }
-        let hidden = format!("1. Hide these rows in `{name}` too.");
-        let mut edits = repeat.lines(&hidden, &alias.label);
-        let has_alternatives = ignored.len() > columns.len();
-        if has_alternatives && self.key(nth).next().is_none() {
-            edits.push(format!("  If `{name}` is meant to show them, give `{original}` a primary key to get a second edit."));
-        } else {
-            let shown = format!(
-                "2. If `{name}` is meant to show them, move the `where` into the rules of `{original}` and of each of its \
-                 sets. The readers of each alias without a test of its own then get these rows, and so does --token-file."
-            );
-            let moved = self.move_where(original, &ignored, has_alternatives);
-            edits.extend(moved.lines(&shown, &alias.label));
-        }
-        let text = format!(
-            "`{name}` does not test the `where` of `{original}`, so it would serve the rows that `{original}` hides. \
-             Choose one edit. The next start then checks the other aliases and the children of `{original}`"
-        );
-        Some(Leak::new(&alias.label, text, edits))
+        table.original == original && self.policy.rules_for(nth).iter().any(skips)
     }
 
     /// Removes lines of `where` from a table, and keeps them in force for the table and its sets.

@@ -32,7 +32,12 @@ impl Leak {
 impl Findings {
     /// The warnings of a server that keeps running in spite of its leaks.
     pub(crate) fn into_warnings(mut self) -> BTreeSet<String> {
-        let warn = |leak: &Leak| format!("the next start will be refused: {}", leak.message);
+        let warn = |leak: &Leak| {
+            format!(
+                "the next start will be refused, as `--explain visitor` shows in full: {}",
+                leak.message
+            )
+        };
         self.warnings.extend(self.leaks.iter().map(warn));
         self.warnings
     }
@@ -42,17 +47,15 @@ impl Planner<'_> {
     pub(super) fn find_surprises(&self) -> Findings {
         let mut findings = Findings::default();
         let children = Children::find(self);
-        // Two edits of one table's `where` would repeat its rules, each with only some conditions. The edit of an alias
-        // would also miss the new set of a parent. Both would expose rows, so the later refusals wait for the next start.
-        let mut edited = BTreeSet::new();
-        for alias in self.keys.rules.names() {
-            if let Some(leak) = self.ignored_where(alias)
-                && edited.insert(self.spell(self.keys.rules.original(&alias.name)))
-            {
+        let mut edits_overlap = false;
+        for table in self.wheres.keys() {
+            if let Some(leak) = self.ignored_where(table) {
                 findings.leaks.push(leak);
+                edits_overlap |= children.involve(table);
             }
         }
-        if !edited.iter().any(|table| children.involve(table)) {
+        // The edit of an alias would miss the new set of a parent, which would lose its `where`. The children then wait.
+        if !edits_overlap {
             findings.leaks.extend(children.leaks());
         }
         let rules = self.policy.rules.iter().zip(&self.flags);
