@@ -3,6 +3,7 @@
 import json
 
 import psycopg
+from cluster import RECENT
 from processes import KVWATCH, eventually
 from slots import summary
 from test_probe import Probed
@@ -391,4 +392,14 @@ class CorrectCopyTest(OutdatedTest):
         self.erase_columns()
         self.assert_passes()
         self.execute("ALTER TABLE events ADD note text; UPDATE events SET note = 'x'")
+        self.assert_passes()
+
+
+class RecentServerTest(OutdatedTest):
+    programs = RECENT
+
+    def test_stored_generated_column_passes(self):
+        self.execute("ALTER TABLE events ADD words tsvector GENERATED ALWAYS AS (to_tsvector('simple', body)) STORED")
+        self.reload()
+        self.execute("UPDATE events SET body = 'new'")
         self.assert_passes()

@@ -19,6 +19,7 @@ pub(super) struct Checked {
     /// A column that this check has added to the copy, and that the next session would have to search.
     pub(super) unrecorded: Option<String>,
     pub(super) columns: Vec<Column>,
+    pub(super) generated: Vec<String>,
 }
 
 /// Brings a `known` copy up to today. Also returns the name of a column that has joined it.
@@ -59,6 +60,9 @@ impl Checked {
         }
         let mut todays = self.columns.iter();
         described.columns.iter().all(|(name, kind)| {
+            if self.generated.contains(name) {
+                return true;
+            }
             let today = todays.next();
             today.is_some_and(|today| today.name == *name && today.kind == *kind)
         })

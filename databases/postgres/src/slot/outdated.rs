@@ -141,6 +141,7 @@ impl Outdated {
                 copied,
                 unrecorded: addition.filter(|_| !is_recorded),
                 columns: today.columns.clone(),
+                generated: today.generated.clone(),
             };
             self.tables.insert(member.oid, checked);
         }

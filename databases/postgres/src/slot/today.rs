@@ -61,6 +61,8 @@ pub(super) struct Today {
     oid: u32,
     /// The columns that the stream has, in their order.
     pub(super) columns: Vec<Column>,
+    /// The names of the generated columns. From PostgreSQL 18 on, the stream describes them too.
+    pub(super) generated: Vec<String>,
     /// The highest number of any column, including dropped and generated ones.
     pub(super) last_number: u16,
     /// The highest number of a dropped column, or 0.
@@ -116,6 +118,7 @@ impl Today {
             "{PREAMBLE} WITH candidates AS MATERIALIZED (
                 SELECT r.oid, rolname = current_user AS is_own FROM pg_roles r, pg_publication p WHERE p.oid = {publication} AND {is_candidate}
             ) SELECT json_build_object('oid', prrelid::int8, 'last_number', c.relnatts, 'files', {FILES}, 'is_for_this_role', own IS NOT NULL,
+                'generated', ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = prrelid AND attgenerated <> ''),
                 'last_dropped', (SELECT coalesce(max(attnum), 0) FROM pg_attribute WHERE attrelid = prrelid AND attisdropped),
                 'columns', ARRAY(SELECT json_build_object('name', attname, 'number', attnum, 'kind', atttypid::int8,
                     'hash', hashtext({DEFINITION}::text COLLATE \"C\"), 'hash_so_far', {COLUMNS_HASH}, 'labels', {labels},
