@@ -68,10 +68,6 @@ pub(crate) enum Command {
         /// Check only this slot of PostgreSQL, and exit with 1 if it has missed changes or needs a load
         #[arg(long, value_name = "NAME", conflicts_with = "tables")]
         slot: Option<String>,
-        /// The --columns of the slot's consumer. A new column that they hide needs no load
-        #[arg(long, value_name = "TABLE=COLUMNS", value_parser = columns::shown_or_bare)]
-        #[arg(requires = "slot", conflicts_with = "tables")]
-        columns: Vec<KeyColumns>,
     },
     /// Undo `install`. A SQLite file loses its log and its choices of columns
     #[command(help_template = help::TEMPLATE, before_help = help::REMOVE)]

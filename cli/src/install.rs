@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process;
 use std::time::Duration;
 
-use crate::args::{Install, KeyColumns, Remove, connection};
+use crate::args::{Install, Remove, connection};
 use crate::database::postgres::SLOT_IS_FOR_POSTGRES;
 use crate::error::Error;
 use crate::os::stop::until_stopped;
@@ -31,9 +31,9 @@ pub(crate) fn status(database: &Path, tables: &[String]) -> Result<(), Error> {
     }
 }
 
-pub(crate) fn probe(database: &Path, slot: &str, columns: &[KeyColumns]) -> Result<(), Error> {
+pub(crate) fn probe(database: &Path, slot: &str) -> Result<(), Error> {
     let connection = connection(database).ok_or(SLOT_IS_FOR_POSTGRES)?;
-    postgres::probe(connection, slot, columns)
+    postgres::probe(connection, slot)
 }
 
 pub(crate) fn remove(args: &Remove) -> Result<(), Error> {

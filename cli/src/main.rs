@@ -91,9 +91,8 @@ fn main() -> ExitCode {
         Command::Status {
             file,
             slot: Some(slot),
-            columns,
             ..
-        } => install::probe(&file, &slot, &columns),
+        } => install::probe(&file, &slot),
         Command::Status { file, tables, .. } => install::status(&file, &tables),
         Command::Remove(args) => install::remove(&args),
         Command::Migrate { file, command } => match migrate::run(&file, &command) {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use kvwatch_sqlite::Retention;
 
+use super::columns::{KeyColumns, shown_or_bare};
 use super::{count, duration, help, size};
 
 #[derive(Debug, Args)]
@@ -20,15 +21,21 @@ pub(crate) struct Install {
     /// Log only these columns of one SQLite table, and its primary key
     ///
     /// This keeps secrets and blobs out of the log. TABLE=A,B also names the table.
-    #[arg(long, value_name = "A,B", value_delimiter = ',')]
+    ///
+    /// With --slot and a state, TABLE=A,B records the columns that the consumer shows, and hides nothing. TABLE=* clears that
+    /// list. Repeat the flag for each table.
+    #[arg(long, value_name = "A,B")]
     pub(crate) columns: Option<Vec<String>>,
+    /// The values of `--columns` if there is a slot.
+    #[arg(skip)]
+    pub(crate) lists: Vec<KeyColumns>,
     /// For PostgreSQL: print the SQL for a migration, and do not connect
     #[arg(long, conflicts_with = "columns")]
     pub(crate) sql: bool,
     /// For PostgreSQL: keep each change in this slot, until `run` or `tail` consumes it
     ///
     /// The server keeps its log for the slot, so remove a slot that you no longer consume.
-    #[arg(long, value_name = "NAME", conflicts_with = "columns")]
+    #[arg(long, value_name = "NAME")]
     pub(crate) slot: Option<String>,
     /// Let the slot's consumer load the existing rows too
     ///
@@ -64,6 +71,12 @@ pub(crate) struct Install {
 impl Install {
     /// Moves the table of `--columns TABLE=A,B` to `--table`.
     pub(super) fn complete_columns(&mut self) -> Result<(), &'static str> {
+        if self.slot.is_some() {
+            return self.complete_lists();
+        }
+        if let Some(lists) = &mut self.columns {
+            *lists = lists.join(",").split(',').map(str::to_owned).collect();
+        }
         for column in self.columns.iter_mut().flatten() {
             if let Some((table, name)) = column.split_once('=') {
                 if self.tables.is_empty() {
@@ -77,6 +90,19 @@ impl Install {
         }
         if self.columns.is_some() && self.tables.is_empty() {
             return Err("--columns needs a table: add --table NAME");
+        }
+        Ok(())
+    }
+
+    fn complete_lists(&mut self) -> Result<(), &'static str> {
+        for text in self.columns.take().unwrap_or_default() {
+            let list = shown_or_bare(&text)?;
+            if list.table.is_empty() || !list.former_names.is_empty() {
+                return Err(
+                    "with --slot, write --columns TABLE=A,B or TABLE=*. Only the consumer takes former names",
+                );
+            }
+            self.lists.push(list);
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use std::io::{self, Write as _};
 
 use kvwatch_postgres::{Error as PostgresError, Mode, Report, SlotReport};
 
-use crate::args::{Install, KeyColumns, Remove};
+use crate::args::{Install, Remove};
 use crate::database::postgres::{choose, explain};
 use crate::database::slot_choice::SlotChoice;
 use crate::error::Error;
@@ -22,37 +22,10 @@ pub(super) fn install(connection: &str, args: &Install) -> Result<(), Error> {
                 .into(),
         );
     }
-    let watched = choose(connection, &args.tables)?;
     if let Some(name) = &args.slot {
-        let mut slot = watched.slot(name).map_err(explain)?;
-        for table in &args.loads {
-            slot = slot.load_table(table.trim()).map_err(explain)?;
-        }
-        if args.sql {
-            let sql = slot.install_sql().map_err(explain)?;
-            say(format_args!(
-                "this creates only the publication. Afterwards, run `kvwatch install URL --slot {name}` as a role that may replicate"
-            ));
-            return print_sql(&sql);
-        }
-        slot.allow_unlimited_wal(args.allow_unlimited_wal)
-            .with_state(args.state)
-            .install()
-            .map_err(explain)?;
-        if args.state {
-            print("a load is ordered: the consumer gets a reset and all rows")?;
-        } else if !args.loads.is_empty() {
-            print(&format!(
-                "a load is ordered: the consumer gets a truncate and all rows of {}",
-                args.loads.join(", ")
-            ))?;
-        }
-        describe_slots(connection, "")?;
-        return print(
-            "The server keeps its log until a slot's changes are consumed. Run `kvwatch remove URL --slot NAME` when you no \
-             longer consume one.",
-        );
+        return install_slot(connection, name, args);
     }
+    let watched = choose(connection, &args.tables)?;
     if let Some(columns) = args.chosen_columns()? {
         let chosen = watched.table_columns(args.tables[0].trim(), &columns);
         let report = chosen.and_then(|it| it.status()).map_err(explain)?;
@@ -74,6 +47,47 @@ pub(super) fn install(connection: &str, args: &Install) -> Result<(), Error> {
     )
 }
 
+fn install_slot(connection: &str, name: &str, args: &Install) -> Result<(), Error> {
+    let mut chosen = args.lists.clone();
+    chosen.retain(|list| list.columns != ["*"]);
+    let choice = SlotChoice::resolve(connection, name, &chosen)?.map_err(explain)?;
+    let mut watched = choice.watched;
+    for table in &args.tables {
+        watched = watched.table(table.trim()).map_err(explain)?;
+    }
+    let mut slot = watched.slot(name).map_err(explain)?;
+    for list in &args.lists {
+        slot = slot.replace_list(&list.table).map_err(explain)?;
+    }
+    for table in &args.loads {
+        slot = slot.load_table(table.trim()).map_err(explain)?;
+    }
+    if args.sql {
+        let sql = slot.install_sql().map_err(explain)?;
+        say(format_args!(
+            "this creates only the publication. Afterwards, run `kvwatch install URL --slot {name}` as a role that may replicate"
+        ));
+        return print_sql(&sql);
+    }
+    slot.allow_unlimited_wal(args.allow_unlimited_wal)
+        .with_state(args.state)
+        .install()
+        .map_err(explain)?;
+    if args.state {
+        print("a load is ordered: the consumer gets a reset and all rows")?;
+    } else if !args.loads.is_empty() {
+        print(&format!(
+            "a load is ordered: the consumer gets a truncate and all rows of {}",
+            args.loads.join(", ")
+        ))?;
+    }
+    describe_slots(connection, "")?;
+    print(&format!(
+        "The server keeps its log until a slot's changes are consumed. Run `kvwatch remove URL --slot {name}` when you no \
+         longer consume this one."
+    ))
+}
+
 pub(super) fn status(connection: &str, tables: &[String]) -> Result<(), Error> {
     let report = choose(connection, tables)?.status().map_err(explain)?;
     // Without a table for followers, the slots are all that is installed.
@@ -86,14 +100,9 @@ pub(super) fn status(connection: &str, tables: &[String]) -> Result<(), Error> {
 }
 
 /// Fails unless the slot has every change, can be consumed, and needs no load.
-pub(super) fn probe(connection: &str, name: &str, columns: &[KeyColumns]) -> Result<(), Error> {
-    let choice = SlotChoice::resolve(connection, name, columns)?.map_err(explain)?;
-    let mut slots = choice.watched.slots().map_err(explain)?.into_iter();
-    if !columns.is_empty() {
-        // A misspelled column would count as hidden.
-        let slot = choice.watched.slot(name);
-        slot.and_then(|slot| slot.column_names()).map_err(explain)?;
-    }
+pub(super) fn probe(connection: &str, name: &str) -> Result<(), Error> {
+    let slots = choose(connection, &[])?.slots();
+    let mut slots = slots.map_err(explain)?.into_iter();
     let slot = slots.find(|slot| slot.name.eq_ignore_ascii_case(name.trim()));
     let slot = slot.ok_or_else(|| {
         format!("slot {name} does not exist: `kvwatch status` without --slot lists the slots")
@@ -105,11 +114,7 @@ pub(super) fn probe(connection: &str, name: &str, columns: &[KeyColumns]) -> Res
         return Err(explain(error));
     }
     if slot.needs_load {
-        return Err(format!(
-            "slot {} needs a load: run the commands above. If they name a column that is empty or hidden, first run `status` \
-             with the consumer's role and --columns: no load is needed if that succeeds",
-            slot.name
-        ).into());
+        return Err(format!("slot {} needs a load: see the commands above", slot.name).into());
     }
     printed
 }

@@ -22,40 +22,42 @@
 //!   state      the slot and its publication in the catalog
 //!   retention  the log that the server keeps
 //!   record     the publication's comment
-//!   loaded     the tables as they were at their loads
-//!   today      their columns as they are now
-//!   copied     the columns in which a copy is right
-//!   checked    the check of one copy
+//!   today      the tables as the catalog has them
+//!   fingerprint the tables as their copies have them
+//!   structure  the same in the records of earlier releases
+//!   renewal    accepts empty columns into fingerprints
+//!   lists      the columns that the consumer is meant to show
 //!   outdated   the tables that need a load since a migration
 //!   difference the reason for such a load
 //! ```
 
 mod access;
-mod checked;
 mod chosen;
 mod consumer;
-mod copied;
 mod cursor;
 mod decoder;
 mod difference;
 mod event;
+mod fingerprint;
 mod gap;
 mod identity;
 mod install;
 mod layout;
+mod lists;
 mod load;
-mod loaded;
 mod monitor;
 mod outbox;
 mod outdated;
 mod reader;
 mod record;
+mod renewal;
 mod retention;
 mod rights;
 mod session;
 mod shape;
 mod standby;
 mod state;
+mod structure;
 mod today;
 pub(crate) mod upkeep;
 
@@ -71,6 +73,7 @@ use self::session::Options;
 use self::state::SlotName;
 pub use self::upkeep::SlotReport;
 use crate::catalog::choice::{Choice, Columns};
+use crate::catalog::name::Name;
 use crate::error::Error;
 use crate::plan::Plan;
 use crate::{script, thread};
@@ -143,13 +146,32 @@ impl Slot {
     /// # Errors
     /// [`Invalid`](Error::Invalid) if this is not the name of a table.
     pub fn load_table(mut self, table: &str) -> Result<Self, Error> {
+        let name = self.add_table(table)?;
+        self.wishes.loads.push(name);
+        Ok(self)
+    }
+
+    /// Lets [`install`](Self::install) replace this table's recorded list of columns, or clear it if the table has no
+    /// [chosen columns](crate::Watched::table_columns). `install` then refuses a slot without a state.
+    ///
+    /// A list names the columns that the consumer shows, and hides nothing itself. After a change of the list, the table
+    /// [needs a load](SlotMonitor::needed_loads). Without this call, `install` records chosen columns too, but clears no list.
+    ///
+    /// # Errors
+    /// [`Invalid`](Error::Invalid) if this is not the name of a table.
+    pub fn replace_list(mut self, table: &str) -> Result<Self, Error> {
+        let name = self.add_table(table)?;
+        self.wishes.lists.push(name);
+        Ok(self)
+    }
+
+    fn add_table(&mut self, table: &str) -> Result<Name, Error> {
         let name = self.plan.parse(table)?;
-        self.wishes.loads.push(name.clone());
         self.plan.requests.push(Choice {
-            name,
+            name: name.clone(),
             columns: Columns::All,
         });
-        Ok(self)
+        Ok(name)
     }
 
     /// Says what a [chosen column](crate::Watched::table_columns) was called in earlier changes, or with `None` that it is new.
@@ -206,6 +228,9 @@ impl Slot {
     /// Creates the slot and its publication unless they exist, and adds the named tables. It needs their owner, with
     /// `CREATE` on the database and the right to replicate. It waits for every open write transaction. If two roles share
     /// these rights, each does its part, and gets an error that names the next one.
+    ///
+    /// For a slot with a state, call it after each migration: it accepts the new columns that are still empty, which then need no load.
+    /// It also records the [chosen columns](crate::Watched::table_columns) of the named tables, which the consumer must then show.
     ///
     /// After [`Missed`](Error::Missed), this repairs the slot, so that consumers can continue. It then returns `Missed` once,
     /// unless it has ordered a load and no table is gone.

@@ -245,8 +245,6 @@ impl Watched {
 
     /// Lists the permanent slots that were [installed](Slot::install) in the database.
     ///
-    /// [`SlotReport::needs_load`] ignores a new column that [`table_columns`](Self::table_columns) leaves out.
-    ///
     /// # Errors
     /// The errors of connecting.
     pub fn slots(&self) -> Result<Vec<SlotReport>, Error> {

@@ -3,9 +3,13 @@
 //! The stream names columns as they were at the change, and the catalog as they are now. Wherever any column is hidden,
 //! a column must therefore be readable now: by its position if that is certain, and else by its name.
 
+use std::collections::BTreeSet;
+
 use postgres_protocol::escape::escape_literal;
 use serde::Deserialize;
 
+use super::difference::load_flags;
+use super::lists::Shown;
 use super::state::SlotName;
 use crate::catalog::PREAMBLE;
 use crate::catalog::choice::Columns;
@@ -127,6 +131,35 @@ impl Access {
             table.name,
             only_a_list(table.name, listed)
         )))
+    }
+
+    /// Fails if the consumer would show a column that the table's recorded `list` lacks.
+    pub(super) fn require_listed(
+        &self,
+        table: &Subject<'_>,
+        list: &BTreeSet<u16>,
+        slot: &SlotName,
+    ) -> Result<(), Error> {
+        let published = Vec::from_iter(self.stored().filter(|column| column.is_published));
+        let mut shown = published.clone();
+        shown.retain(|column| column.is_readable && self.is_chosen(column, table.chosen));
+        let Some(unlisted) = shown.iter().find(|column| !list.contains(&column.number)) else {
+            return Ok(());
+        };
+        let shown = Shown {
+            table: table.name,
+            names: shown.iter().map(|column| &*column.name).collect(),
+            is_all: *table.chosen == Columns::All && shown.len() == published.len(),
+        };
+        Err(Error::Table {
+            table: table.name.to_string(),
+            reason: shown.advice(&unlisted.name, slot, &load_flags(table.name, false)),
+        })
+    }
+
+    /// A choice cannot hide the primary key.
+    fn is_chosen(&self, column: &CurrentColumn, chosen: &Columns) -> bool {
+        chosen.contains(&column.name) || (self.has_primary_key && column.in_key.is_some())
     }
 
     /// Fails if a column of a key is known to be hidden.

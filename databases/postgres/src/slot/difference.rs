@@ -1,4 +1,4 @@
-//! The reasons for which a table needs a load, and the command that orders it.
+//! The reasons for which a table needs a load, and the commands that help.
 
 use std::fmt::Display;
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalog::name::{Name, PUBLIC};
 
-/// How a table differs from its load.
+/// How a table differs from its load. Records up to version 3 store some of these.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Difference {
@@ -14,51 +14,72 @@ pub(super) enum Difference {
     Name,
     /// It is new, or has another key.
     Key,
-    /// The copy lacks values of this column.
+    /// The copy lacks values of this column, according to an earlier release.
     Column(String),
-    /// A column of the copy was dropped or renamed, or has another type.
+    /// Nobody has found this column empty.
+    NewColumn(String),
+    /// A column was dropped or renamed, or has another type.
     Columns,
     Labels,
+    List,
     Partitions,
+    Rewrite,
 }
 
 impl Difference {
     pub(super) fn advice(self, table: &Name, slot: impl Display) -> String {
         let cause = match &self {
             Self::Name | Self::Key => "is new, or has another name or key",
-            Self::Column(name) => &format!("differs from its load in column {name:?}"),
+            Self::Column(name) | Self::NewColumn(name) => {
+                &format!("differs from its load in column {name:?}")
+            }
             Self::Columns => "differs from its load in its columns",
             Self::Labels => "differs from its load in a label of an enum",
-            Self::Partitions => "differs from its load by a partition that is gone",
+            Self::List => "differs from its load in the list of --columns",
+            Self::Partitions => {
+                "differs from its load by a partition that is gone, or was truncated, rewritten or attached again"
+            }
+            Self::Rewrite => "differs from its load by a rewrite, together with an altered column",
         };
-        let command = if self == Self::Name {
-            format!("kvwatch install URL --slot {slot} --state")
-        } else {
-            load_command(table, slot)
+        let shortcut = match self {
+            Self::NewColumn(_) => {
+                ". If that column is still empty, the publication's owner can run the command without --load. If the consumer \
+                 hides it, run the command that the consumer prints instead"
+            }
+            _ => "",
         };
         format!(
-            "table {table} {cause}, so a copy of its rows may be wrong until you run `{command}`"
+            "table {table} {cause}, so a copy of its rows may be wrong until you run `kvwatch install URL --slot {slot}{}`{shortcut}",
+            load_flags(table, self == Self::Name)
         )
     }
 }
 
-pub(super) fn load_command(table: &Name, slot: impl Display) -> String {
-    format!(
-        "kvwatch install URL --slot {slot} --load {}",
-        for_shell(table)
-    )
+/// The flags of `install` that load a table, after a space.
+pub(super) fn load_flags(table: &Name, is_renamed: bool) -> String {
+    if is_renamed {
+        return " --state".to_owned();
+    }
+    format!(" --load {}", for_shell(table))
 }
 
-/// Includes the schema, because the owner's search path may lead to another table.
 pub(super) fn for_shell(table: &Name) -> String {
-    let name = if table.schema == PUBLIC {
+    quote(with_schema(table))
+}
+
+/// The owner's search path may lead to another table.
+pub(super) fn with_schema(table: &Name) -> String {
+    if table.schema == PUBLIC {
         format!("{PUBLIC}.{table}")
     } else {
         table.to_string()
-    };
-    if name.contains(['"', '$']) {
-        format!("'{}'", name.replace('\'', r"'\''"))
-    } else {
-        name
     }
+}
+
+pub(super) fn quote(word: String) -> String {
+    let is_plain = |letter: char| letter.is_alphanumeric() || "_.,=".contains(letter);
+    if word.chars().all(is_plain) {
+        return word;
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
 }

@@ -4,16 +4,20 @@
 //! | --- | --- |
 //! | the publication and its record | the owner of the tables |
 //! | the slot | one that may replicate |
-//! | with a state: the order of a load | the owner again |
+//! | the record that the slot exists, and with a state the order of a load | the owner again |
 
+use std::mem;
 use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
 use super::difference::Difference;
 use super::gap;
+use super::lists::{self, Lists};
 use super::load::Request;
 use super::record::{BEGIN, Order, Record};
+use super::renewal::{Limits, renew};
+use super::retention::require_fit_server;
 use super::state::{Publication, ServerSlot, SlotName, State};
 use super::upkeep::{drop_slot, warn_of_gap};
 use crate::catalog::choice::{Choice, Columns};
@@ -30,6 +34,7 @@ use crate::upkeep::{LOCK_TIMEOUT, publication_options, publish};
 use crate::warning::warn_once;
 
 const INSUFFICIENT_PRIVILEGE: &str = "42501";
+const NO_LISTS: &str = "a slot without a state records no columns: give --columns only to its consumer, or add --state";
 const EXPLAIN_AFTER: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, Default)]
@@ -38,6 +43,8 @@ pub(super) struct Wishes {
     pub(super) wants_state: bool,
     /// The tables of a partial load.
     pub(super) loads: Vec<Name>,
+    /// The tables whose lists of columns must be set or cleared.
+    pub(super) lists: Vec<Name>,
 }
 
 struct Installer {
@@ -45,6 +52,7 @@ struct Installer {
     name: SlotName,
     /// The named tables that the publication lacks.
     new_tables: Vec<Table>,
+    lists: Lists,
     earlier: State,
     orders_load: bool,
 }
@@ -68,6 +76,13 @@ pub(super) async fn install(plan: Plan, name: SlotName, wishes: Wishes) -> Resul
             .any(|name| plan.qualify(name) == table.name)
     };
     let partial = Vec::from_iter(new_tables.iter().filter(is_named).map(|table| table.oid));
+    let mut lists = Lists::new();
+    if wishes.wants_state || earlier.order() != Order::Never {
+        plan.require_single_lists()?;
+        lists = lists::find(&plan, &new_tables, &wishes.lists);
+    } else if !wishes.lists.is_empty() {
+        return Err(Error::invalid(NO_LISTS));
+    }
     new_tables.retain(|table| {
         earlier
             .members()
@@ -79,32 +94,14 @@ pub(super) async fn install(plan: Plan, name: SlotName, wishes: Wishes) -> Resul
         db,
         name,
         new_tables,
+        lists,
         earlier,
         orders_load: wishes.wants_state || is_load_due,
     };
     if !partial.is_empty() && !wishes.wants_state {
         return installer.load_partly(&partial).await;
     }
-    if installer.orders_load {
-        installer.require_loadable().await?;
-    }
-    gap::announce(&installer.name, &installer.earlier);
-    if installer.earlier.slot.is_none() {
-        installer.create(&plan, &wishes).await?;
-    } else {
-        installer.publish().await?;
-        if !plan.tables.is_empty() {
-            // The slot lacks the earlier changes of open transactions to new tables. An interrupted `install` may have added them.
-            explain_wait(wait_for_writers(&mut installer.db)).await?;
-        }
-        if !installer.orders_load && !gap::causes(&installer.earlier).is_empty() {
-            installer.record(None).await?;
-        }
-    }
-    if installer.orders_load {
-        installer.order_load().await?;
-    }
-    installer.note_slot().await?;
+    installer.install_whole(&plan, &wishes).await?;
     if is_load_due && !wishes.wants_state {
         tracing::warn!(
             "slot {} has a state, so its consumer gets a reset and all rows",
@@ -166,6 +163,31 @@ fn is_load_due(state: &State, new_tables: &[Table]) -> bool {
 }
 
 impl Installer {
+    /// Creates, extends or repairs the slot, and orders a load of all tables if one is wanted or due.
+    async fn install_whole(&mut self, plan: &Plan, wishes: &Wishes) -> Result<(), Error> {
+        if self.orders_load {
+            self.require_loadable().await?;
+        }
+        gap::announce(&self.name, &self.earlier);
+        if self.earlier.slot.is_none() {
+            self.create(plan, wishes).await?;
+        } else {
+            self.publish().await?;
+            if !plan.tables.is_empty() {
+                // The slot lacks the earlier changes of open transactions to new tables. An interrupted `install` may have added them.
+                explain_wait(wait_for_writers(&mut self.db)).await?;
+            }
+            if !self.orders_load && !gap::causes(&self.earlier).is_empty() {
+                self.record(None).await?;
+            }
+        }
+        self.complete_record().await?;
+        if self.orders_load {
+            self.order_load().await?;
+        }
+        Ok(())
+    }
+
     async fn require_loadable(&mut self) -> Result<(), Error> {
         self.earlier.require_messages()?;
         let members = self.earlier.members().iter().map(|member| Choice {
@@ -219,6 +241,7 @@ impl Installer {
         }
         self.require_loadable().await?;
         self.add_tables().await?;
+        self.complete_record().await?;
         // The first page must see each commit that the slot lacks.
         explain_wait(wait_for_writers(&mut self.db)).await?;
         let position = self.begin_order().await?;
@@ -366,14 +389,42 @@ impl Installer {
         written.and(self.db.execute("COMMIT").await)
     }
 
-    /// Lets a later `install` tell a lost slot from a new one. Only the owner can record that.
-    async fn note_slot(&mut self) -> Result<(), Error> {
-        if let Some(earlier) = &self.earlier.publication
-            && (!earlier.is_own || earlier.record().is_some_and(|record| record.had_slot))
-        {
-            return Ok(());
+    /// Raises the record's version, renews its fingerprints, and records the lists and that the slot exists.
+    async fn complete_record(&mut self) -> Result<(), Error> {
+        let state = State::read(&mut self.db, &self.name).await?;
+        let mut publication = state.publication.ok_or_else(Error::schema_changed)?;
+        if !publication.is_own {
+            return self.require_recorded(&publication);
         }
-        Record::note_slot(&mut self.db, &self.name.publication()).await
+        if !self.orders_load {
+            // The search for a value in a new column reads the whole table.
+            let timeout = mem::replace(&mut self.db.timeout, Duration::MAX);
+            renew(&mut self.db, &self.name, &mut publication, &Limits::INSTALL).await?;
+            self.db.timeout = timeout;
+        }
+        let edit = |record: &mut Record| {
+            record.had_slot = true;
+            for (oid, list) in &self.lists {
+                record.set_list(*oid, list.as_ref(), publication.tables.get(oid));
+            }
+            record.raise_version();
+        };
+        Record::update(&mut self.db, &self.name.publication(), LOCK_TIMEOUT, edit).await
+    }
+
+    /// Fails if the owner has yet to record something for this command.
+    fn require_recorded(&self, publication: &Publication) -> Result<(), Error> {
+        let recorded = |oid| publication.record()?.lists.get(oid);
+        if self
+            .lists
+            .iter()
+            .any(|(oid, list)| recorded(oid) != list.as_ref())
+        {
+            return Err(
+                self.ask_owner("only the owner of the slot's publication can record columns")
+            );
+        }
+        Ok(())
     }
 
     async fn order_load(&mut self) -> Result<(), Error> {
@@ -465,25 +516,6 @@ async fn after_other_install(db: &mut Connection, name: &SlotName) -> Result<Sta
         }
         sleep(pause(start)).await;
     }
-}
-
-async fn require_fit_server(db: &mut Connection, is_safe: bool) -> Result<(), Error> {
-    if let Some(obstacle) = obstacles::judge(db, &[])
-        .await?
-        .of_server
-        .into_iter()
-        .next()
-    {
-        return Err(Error::NoSlot(obstacle));
-    }
-    if !is_safe {
-        return Err(Error::NoSlot(Obstacle::new(
-            "the server has no max_slot_wal_keep_size, so a slot that nobody consumes would fill its disk",
-            "run `ALTER SYSTEM SET max_slot_wal_keep_size = '10GB'` with a size that the disk can spare, and `SELECT \
-             pg_reload_conf()`. Or accept that risk with --allow-unlimited-wal",
-        )));
-    }
-    Ok(())
 }
 
 async fn explain_wait<T>(wait: impl Future<Output = T>) -> T {

@@ -3,26 +3,27 @@
 //! | version | slot |
 //! | --- | --- |
 //! | 1 | has only changes |
-//! | 2 | also has a state. Releases that know only version 1 would confirm past its load, and refuse it |
-//! | 3 | also has orders of single tables, since its last whole load. Releases that know only version 2 refuse it too |
+//! | 2 | also has a state |
+//! | 3 | also has orders of single tables, since its last whole load |
+//! | 4 | any slot. Earlier releases erase the fields that they do not know, so they must refuse it |
+//!
+//! Only `install` raises the version. Other writers keep the fields of an earlier one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use postgres_protocol::escape::escape_literal;
 use serde::{Deserialize, Serialize};
 
-use super::copied::Copied;
 use super::difference::Difference;
-use super::loaded::{Current, Keys, Structures};
+use super::fingerprint::{Fingerprint, Origin};
+use super::structure::Structure;
+use super::today::Today;
 use crate::catalog::PREAMBLE;
 use crate::catalog::key::{Preference, key_index};
 use crate::connection::wire::Connection;
 use crate::error::Error;
-use crate::upkeep::LOCK_TIMEOUT;
 
-const WITHOUT_STATE: u64 = 1;
-const WITH_STATE: u64 = 2;
-const WITH_PARTIAL_LOADS: u64 = 3;
+const VERSION: u64 = 4;
 
 /// Begins a transaction that writes the record. With a stricter default, it would miss an order from before its lock.
 pub(super) const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED;";
@@ -57,42 +58,43 @@ pub(super) struct Record {
     /// Whether the owner has seen the slot exist. Without it, a missing slot may be the second step of a first install.
     #[serde(default)]
     pub(super) had_slot: bool,
+    #[serde(default)]
+    has_state: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     load: Option<u64>,
     /// The position of each table's newest order since that load, by its oid. A finished load stays listed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) partial: BTreeMap<u32, u64>,
-    #[serde(default, skip_serializing_if = "Keys::is_empty")]
-    loaded: Keys,
-    #[serde(default, skip_serializing_if = "Structures::is_empty")]
-    pub(super) structures: Structures,
-}
-
-/// What a consumer knows about its copy of a table.
-pub(super) struct CopyNote<'a> {
-    pub(super) table: &'a Current,
-    /// The position of the order with which that copy began.
-    pub(super) order: u64,
-    pub(super) copied: Copied,
+    /// The name and the key of each table at its load, by its membership.
+    #[serde(default)]
+    loaded: BTreeMap<u32, String>,
+    /// The fingerprint of each loaded table, by its membership.
+    #[serde(default)]
+    pub(super) fingerprints: BTreeMap<u32, Fingerprint>,
+    /// The numbers of the columns that the consumer shows, by the table's oid. Without a list, it shows all.
+    #[serde(default)]
+    pub(super) lists: BTreeMap<u32, BTreeSet<u16>>,
+    /// Stands in for a missing fingerprint, by the table's membership. A record of 162b1c42 has neither.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    structures: BTreeMap<u32, Structure>,
 }
 
 impl Record {
     pub(super) fn parse(comment: &str) -> Option<Self> {
-        let record: Self = serde_json::from_str(comment).ok()?;
-        (WITHOUT_STATE..=WITH_PARTIAL_LOADS)
-            .contains(&record.version)
-            .then_some(record)
+        let mut record: Self = serde_json::from_str(comment).ok()?;
+        record.has_state |= matches!(record.version, 2 | 3);
+        (1..=VERSION).contains(&record.version).then_some(record)
     }
 
     pub(super) fn later_version(comment: &str) -> Option<u64> {
         let record: serde_json::Value = serde_json::from_str(comment).ok()?;
         record["version"]
             .as_u64()
-            .filter(|version| *version > WITH_PARTIAL_LOADS)
+            .filter(|version| *version > VERSION)
     }
 
     pub(super) fn order(&self) -> Order {
-        if self.version == WITHOUT_STATE {
+        if !self.has_state {
             return Order::Never;
         }
         self.load.map_or(Order::Owed, Order::At)
@@ -102,17 +104,38 @@ impl Record {
     pub(super) async fn read_tables(
         &self,
         db: &mut Connection,
-    ) -> Result<BTreeMap<u32, Current>, Error> {
+    ) -> Result<BTreeMap<u32, Today>, Error> {
         if self.load.is_none() {
             return Ok(BTreeMap::new());
         }
-        let tables = Current::read_all(db, self.publication).await?;
-        Ok(tables.into_iter().map(|table| (table.oid, table)).collect())
+        Today::read_all(db, self.publication, !self.structures.is_empty()).await
+    }
+
+    /// Returns the table's fingerprint if the table matches it, apart from new columns.
+    pub(super) fn matching(&self, table: &Today) -> Result<Fingerprint, Difference> {
+        match self.loaded.get(&table.membership) {
+            Some(key) if *key == table.key => {}
+            Some(key) if table_in(key) != table_in(&table.key) => return Err(Difference::Name),
+            _ => return Err(Difference::Key),
+        }
+        if let Some(fingerprint) = self.fingerprints.get(&table.membership) {
+            return fingerprint.compare(table).map(|()| fingerprint.clone());
+        }
+        match self.structures.get(&table.membership) {
+            Some(structure) => structure.convert(table),
+            None => Ok(Fingerprint::new(table, None, Origin::Converted)),
+        }
     }
 
     /// Compares a table with its newest load.
-    pub(super) fn difference(&self, table: &Current) -> Option<Difference> {
-        table.difference(&self.loaded, &self.structures)
+    pub(super) fn difference(&self, table: &Today) -> Option<Difference> {
+        match self.matching(table) {
+            Ok(fingerprint) => {
+                let name = fingerprint.new_columns(table).first()?.name.clone();
+                Some(Difference::NewColumn(name))
+            }
+            Err(difference) => Some(difference),
+        }
     }
 
     /// The position of the newest order that includes a table.
@@ -124,7 +147,7 @@ impl Record {
     pub(super) fn query(publication: &str) -> String {
         let key_index = key_index("prrelid", &Preference::default());
         format!(
-            "SELECT json_build_object('version', {WITHOUT_STATE}, 'publication', p.oid::int8, 'xmin', p.xmin,
+            "SELECT json_build_object('version', {VERSION}, 'publication', p.oid::int8, 'xmin', p.xmin,
             'oids', (SELECT coalesce(json_object_agg(oid, prrelid::int8), json_build_object()) FROM pg_publication_rel WHERE prpubid = p.oid),
             'keyless', ARRAY(SELECT prrelid::int8 FROM pg_publication_rel WHERE prpubid = p.oid AND NOT EXISTS{key_index}),
             'tables', (SELECT coalesce(json_object_agg(r.oid, concat_ws('.', quote_ident(nullif(nspname, 'public')),
@@ -148,16 +171,18 @@ impl Record {
             record = Self::renewed(db, publication).await?;
         }
         if let Some(order) = order {
-            (record.version, record.load) = match order {
-                Order::Never => (WITHOUT_STATE, None),
-                Order::Owed => (WITH_STATE, None),
-                Order::At(position) => (WITH_STATE, Some(position)),
+            (record.has_state, record.load) = match order {
+                Order::Never => (false, None),
+                Order::Owed => (true, None),
+                Order::At(position) => (true, Some(position)),
             };
             record.partial.clear();
             record.loaded.clear();
-            record.structures = Structures::default();
-            for table in record.read_tables(db).await?.into_values() {
-                table.note_load(&mut record.loaded, &mut record.structures);
+            record.fingerprints.clear();
+            record.structures.clear();
+            record.raise_version();
+            for table in record.read_tables(db).await?.values() {
+                record.note_load(table);
             }
         }
         record.store(db, publication).await
@@ -178,57 +203,87 @@ impl Record {
         let mut record = stored
             .filter(|record| record.load.is_some())
             .ok_or_else(changed)?;
-        let mut members = Current::read_all(db, record.publication).await?;
-        members.retain(|member| tables.contains(&member.oid));
-        let is_renamed = |member: &Current| record.difference(member) == Some(Difference::Name);
-        if members.len() < tables.len() || members.iter().any(is_renamed) {
+        let mut members = record.read_tables(db).await?;
+        members.retain(|oid, _| tables.contains(oid));
+        let is_renamed = |member: &Today| record.difference(member) == Some(Difference::Name);
+        if members.len() < tables.len() || members.values().any(is_renamed) {
             return Err(changed());
         }
-        record.version = WITH_PARTIAL_LOADS;
-        for member in members {
+        for member in members.values() {
             record.partial.insert(member.oid, position);
             record.oids.insert(member.membership, member.oid);
             record
                 .tables
                 .extend(current.tables.remove_entry(&member.membership));
-            member.note_load(&mut record.loaded, &mut record.structures);
+            record.note_load(member);
         }
+        record.raise_version();
         record.store(db, publication).await
     }
 
-    /// Records that the slot exists. It renews nothing else, so it accepts no gap.
-    pub(super) async fn note_slot(db: &mut Connection, publication: &str) -> Result<(), Error> {
-        db.execute(&format!("{BEGIN} {PREAMBLE} {LOCK_TIMEOUT}"))
-            .await?;
-        lock(db, publication).await?;
-        if let (_, Some(mut record)) = Self::read(db, publication).await? {
-            record.had_slot = true;
-            record.store(db, publication).await?;
+    fn note_load(&mut self, table: &Today) {
+        // A list that still had a dropped column would differ from the next `--columns`.
+        if let Some(list) = self.lists.get_mut(&table.oid) {
+            *list = &*list & &table.numbers();
         }
-        db.execute("COMMIT").await
+        let fingerprint = Fingerprint::new(table, self.lists.get(&table.oid), Origin::Load);
+        self.fingerprints.insert(table.membership, fingerprint);
+        self.loaded.insert(table.membership, table.key.clone());
     }
 
-    /// Records a consumer's copies, except those whose tables have got a newer order. It renews nothing else, so it accepts no gap.
-    pub(super) async fn note_copies(
+    /// Sets or clears the list of the table with this oid. A loaded `table` then needs a load, unless this is its first list since an upgrade.
+    pub(super) fn set_list(
+        &mut self,
+        oid: u32,
+        list: Option<&BTreeSet<u16>>,
+        table: Option<&Today>,
+    ) {
+        if self.lists.get(&oid) == list {
+            return;
+        }
+        if let Some(table) = table {
+            let origin = if list.is_some_and(|list| self.is_free_list(table, list)) {
+                Origin::Load
+            } else {
+                Origin::Relisted
+            };
+            let fingerprint = Fingerprint::new(table, list, origin);
+            self.fingerprints.insert(table.membership, fingerprint);
+        }
+        match list {
+            Some(list) => self.lists.insert(oid, list.clone()),
+            None => self.lists.remove(&oid),
+        };
+    }
+
+    /// Whether a list needs no load, because it only names the columns that the consumer of an earlier release has shown.
+    pub(super) fn is_free_list(&self, table: &Today, list: &BTreeSet<u16>) -> bool {
+        self.matching(table).is_ok_and(|fingerprint| {
+            fingerprint.origin == Origin::Converted && list.is_subset(&fingerprint.numbers())
+        })
+    }
+
+    pub(super) fn raise_version(&mut self) {
+        self.version = VERSION;
+        self.structures
+            .retain(|membership, _| !self.fingerprints.contains_key(membership));
+    }
+
+    /// Edits the stored record, in a transaction with these `settings`. It renews nothing else, so it accepts no gap.
+    pub(super) async fn update(
         db: &mut Connection,
         publication: &str,
-        notes: Vec<CopyNote<'_>>,
+        settings: &str,
+        edit: impl FnOnce(&mut Self),
     ) -> Result<(), Error> {
         let write = async {
-            // The consumer delivers nothing meanwhile, so it must not wait for a lock or a standby.
-            db.execute(&format!(
-                "{BEGIN} {PREAMBLE} SET LOCAL lock_timeout = '100ms'; SET LOCAL synchronous_commit = local"
-            ))
-            .await?;
+            db.execute(&format!("{BEGIN} {PREAMBLE} {settings}"))
+                .await?;
             lock(db, publication).await?;
             let (_, Some(mut record)) = Self::read(db, publication).await? else {
                 return Ok(());
             };
-            for note in notes {
-                if record.ordered_at(note.table.oid) == Some(note.order) {
-                    record.structures.note_copy(note.table, note.copied);
-                }
-            }
+            edit(&mut record);
             record.store(db, publication).await
         };
         let written = write.await;
@@ -261,6 +316,9 @@ impl Record {
                     .insert(name.clone());
             }
         }
+        stored
+            .lists
+            .retain(|table, _| current.oids.values().any(|oid| oid == table));
         Ok(Self {
             xmin: current.xmin,
             tables: current.tables,
@@ -286,6 +344,10 @@ impl Record {
             Self::parse(&comment).filter(|stored| stored.publication == current.publication);
         Ok((current, stored))
     }
+}
+
+fn table_in(key: &str) -> &str {
+    key.rsplit_once('{').map_or(key, |(table, _)| table)
 }
 
 /// Keeps two runs of `install` from overwriting each other's orders, until the transaction ends.

@@ -36,6 +36,8 @@ pub(super) struct Rights {
     keyless: Vec<u32>,
     /// Each name under which a table was installed, with the table's oid.
     installed_names: Vec<(u32, Name)>,
+    /// The record's lists of columns, by the oids of their tables.
+    lists: BTreeMap<u32, BTreeSet<u16>>,
 }
 
 impl Rights {
@@ -56,6 +58,7 @@ impl Rights {
             covered: BTreeSet::new(),
             keyless: publication.keyless(),
             installed_names: installed_names(publication),
+            lists: lists_in(publication),
         };
         for (oid, name) in &rights.members {
             rights.require_own_list(*oid, name)?;
@@ -67,9 +70,18 @@ impl Rights {
             .zip(&subjects)
         {
             access.check(subject.name)?;
-            access.check_lists(subject)?;
+            rights.check_shown(access, subject)?;
         }
         Ok(rights)
+    }
+
+    /// Fails if the consumer might show a column of a member that is meant to stay hidden.
+    fn check_shown(&self, access: &Access, table: &Subject<'_>) -> Result<(), Error> {
+        access.check_lists(table)?;
+        match self.lists.get(&table.oid) {
+            Some(list) => access.require_listed(table, list, &self.slot),
+            None => Ok(()),
+        }
     }
 
     /// Fails if only a column list hides a column of one of the `narrowed` tables, whether or not it has had changes.
@@ -97,6 +109,7 @@ impl Rights {
         self.members = names_in(publication);
         self.keyless = publication.keyless();
         self.installed_names = installed_names(publication);
+        self.lists = lists_in(publication);
     }
 
     pub(super) fn note_snapshot(&mut self) {
@@ -147,7 +160,7 @@ impl Rights {
             for (oid, access) in oids.iter().zip(&read) {
                 // As at the start, only today's members count, under today's names.
                 if let Some(name) = self.members.get(oid) {
-                    access.check_lists(&self.subject(*oid, name))?;
+                    self.check_shown(access, &self.subject(*oid, name))?;
                 }
             }
             self.covered.extend(&oids);
@@ -233,6 +246,11 @@ fn names_in(publication: &Publication) -> BTreeMap<u32, Name> {
         .iter()
         .map(|member| (member.oid, member.name()))
         .collect()
+}
+
+fn lists_in(publication: &Publication) -> BTreeMap<u32, BTreeSet<u16>> {
+    let lists = publication.record().map(|record| record.lists.clone());
+    lists.unwrap_or_default()
 }
 
 fn installed_names(publication: &Publication) -> Vec<(u32, Name)> {

@@ -17,16 +17,15 @@ use postgres_protocol::message::frontend;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, sleep_until, timeout};
 
-use super::checked::Description;
 use super::chosen::FormerName;
 use super::decoder::{Decoder, Described};
 use super::event::SlotEvent;
 use super::load::{Load, Request};
 use super::monitor::{Metrics, SlotMonitor};
 use super::outbox::{Batch, Outbox};
-use super::outdated::Outdated;
 use super::reader::Reader;
 use super::record::Order;
+use super::renewal::Renewals;
 use super::retention::{after_freeing, free_log, warn_near_limit};
 use super::rights::Rights;
 use super::standby;
@@ -78,7 +77,7 @@ pub(super) struct Session {
     has_state: bool,
     load: Load,
     reader: Reader,
-    outdated: Outdated,
+    renewals: Renewals,
     page_rows: usize,
     metrics: watch::Sender<Metrics>,
     stopped_at: Arc<Mutex<Option<Described>>>,
@@ -144,7 +143,7 @@ impl Session {
             has_state,
             load: Load::new(position),
             reader: Reader::default(),
-            outdated: Outdated::default(),
+            renewals: Renewals::default(),
             page_rows: options.page_rows,
             metrics: watch::Sender::new(Metrics {
                 retained_bytes: slot.retained_bytes,
@@ -357,8 +356,7 @@ impl Session {
             }
             Message::Relation(relation) => {
                 self.decoder.add_relation(&relation);
-                let described = Description::new(&relation);
-                self.note_description(&described).await?;
+                self.rights.note_description(relation.oid);
             }
             Message::Type { oid, builtin } => self.decoder.add_type(oid, builtin),
             Message::Emitted {

@@ -10,8 +10,8 @@ use postgres_protocol::escape::escape_literal;
 use serde::Deserialize;
 
 use super::difference::{Difference, for_shell};
-use super::loaded::Current;
 use super::record::{Order, Record};
+use super::today::Today;
 use crate::catalog::name::{Name, PUBLIC};
 use crate::catalog::obstacles::IS_SYNCHRONOUS;
 use crate::catalog::rights::{MAY_LOG_IN, login_refusal};
@@ -118,11 +118,11 @@ pub(super) struct Publication {
     /// The tables that have the recorded name of a member, and are none themselves.
     #[serde(skip)]
     usurpers: Vec<Name>,
-    /// The structure of each member, by its oid. It is read only if the slot has a load.
+    /// The columns and files of each member, by its oid. It is read only if the slot has a load.
     #[serde(skip)]
-    pub(super) tables: BTreeMap<u32, Current>,
+    pub(super) tables: BTreeMap<u32, Today>,
     #[serde(skip)]
-    record: Option<Record>,
+    pub(super) record: Option<Record>,
 }
 
 #[derive(Deserialize)]

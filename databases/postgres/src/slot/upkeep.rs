@@ -2,8 +2,7 @@
 //!
 //! A publication is older than its slot, and outlasts it. In between, it is only altered.
 
-use super::checked::Checker;
-use super::outdated::Outdated;
+use super::outdated;
 use super::record::{BEGIN, Order, Record};
 use super::retention::after_freeing;
 use super::standby;
@@ -42,17 +41,18 @@ pub struct SlotReport {
 
 pub(crate) async fn list(plan: Plan) -> Result<Vec<SlotReport>, Error> {
     let mut db = connect(&plan.config, plan.timeout).await?;
-    let chosen = plan.resolve(&mut db).await?.tables;
     let mut reports = Vec::new();
     for name in SlotName::all(&mut db).await? {
         let state = State::read(&mut db, &name).await?;
         let members = state.members().iter();
         let mut warnings = standby::warnings(&mut db, &name).await?;
-        let findings = Outdated::default()
-            .check(&mut db, &state, &name, Checker::Status(&chosen))
-            .await?;
-        let needs_load = findings.iter().any(|finding| finding.needs_load);
-        warnings.extend(findings.into_iter().map(|finding| finding.advice));
+        let complete = state.require_complete(&name);
+        // The repair of a gap loads all tables, and `install` refuses a single load before it.
+        let outdated = complete.as_ref().map_or(Vec::new(), |(_, publication)| {
+            outdated::find(publication, &name, None)
+        });
+        let needs_load = !outdated.is_empty();
+        warnings.extend(outdated.into_iter().map(|(_, advice)| advice));
         reports.push(SlotReport {
             name: name.to_string(),
             tables: members.map(|member| member.name().in_keys()).collect(),
@@ -65,10 +65,7 @@ pub(crate) async fn list(plan: Plan) -> Result<Vec<SlotReport>, Error> {
                 .slot
                 .as_ref()
                 .is_some_and(|slot| slot.process.is_some() && !slot.is_being_created()),
-            error: state
-                .require_complete(&name)
-                .and_then(|_| state.require_permission())
-                .err(),
+            error: complete.and_then(|_| state.require_permission()).err(),
         });
     }
     Ok(reports)

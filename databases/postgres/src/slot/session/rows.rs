@@ -10,11 +10,11 @@ use super::{CHECK, Session};
 use crate::connection::wire::Connection;
 use crate::error::Error;
 use crate::follow::waiting::pause;
-use crate::slot::checked::{Checker, Description};
 use crate::slot::cursor::{Cursor, Step};
 use crate::slot::event::SlotEvent;
 use crate::slot::load::Request;
 use crate::slot::monitor::LoadProgress;
+use crate::slot::outdated;
 use crate::slot::reader::{Found, Job, estimate_rows};
 use crate::slot::record::Order;
 use crate::warning::{warn_once, warn_once_per};
@@ -22,35 +22,21 @@ use crate::warning::{warn_once, warn_once_per};
 impl Session {
     /// Tells the monitor which tables need a load, and warns once per table and load.
     pub(super) async fn check_loads(&mut self) -> Result<(), Error> {
-        let checker = Checker::Consumer(&self.rights);
-        // The searches of many tables can take longer than `wal_sender_timeout`.
-        let mut findings = tokio::select! {
-            findings = self.outdated.check(&mut self.db, &self.state, &self.name, checker) => findings?,
-            Err(error) = keep_alive(&mut self.stream, self.reported) => return Err(error),
-        };
-        for finding in &findings {
-            warn_once_per(finding.order, &finding.advice);
-        }
-        findings.retain(|finding| finding.needs_load);
-        let advice = findings.into_iter().map(|finding| finding.advice).collect();
-        self.metrics
-            .send_modify(|metrics| metrics.needed_loads = advice);
-        Ok(())
-    }
-
-    /// Notes the columns of the next changes. They are compared with the copy before those changes can be confirmed.
-    pub(super) async fn note_description(&mut self, described: &Description) -> Result<(), Error> {
-        self.rights.note_description(described.table);
-        let commit = self.decoder.transaction.commit;
-        if self.outdated.accepts(described, commit) {
+        let Some(publication) = &mut self.state.publication else {
             return Ok(());
+        };
+        // The searches of many tables can take longer than `wal_sender_timeout`.
+        tokio::select! {
+            renewed = self.renewals.run(&mut self.db, &self.name, publication) => renewed?,
+            Err(error) = keep_alive(&mut self.stream, self.reported) => return Err(error),
         }
-        // The last check may be older than the migration.
-        self.read_state().await?;
-        if !self.outdated.accepts(described, commit) {
-            self.outdated.note_misfit(described.table);
-            self.check_loads().await?;
+        let mut needed_loads = Vec::new();
+        for (order, advice) in outdated::find(publication, &self.name, Some(&self.rights)) {
+            warn_once_per(order, &advice);
+            needed_loads.push(advice);
         }
+        self.metrics
+            .send_modify(|metrics| metrics.needed_loads = needed_loads);
         Ok(())
     }
 

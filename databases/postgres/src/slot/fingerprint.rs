@@ -1,0 +1,132 @@
+//! The parts of the catalog on which the copy of a table depends. A migration can change rows without any event.
+//!
+//! The order of a load records a fingerprint of the table. The copy counts as right while today's catalog matches it:
+//!
+//! | part | differs after |
+//! | --- | --- |
+//! | the number, name and type of each covered column | a drop, a rename or a new type |
+//! | the labels of their enums | a rename of a label |
+//! | the count of dropped columns, unless the fingerprint hides columns | a column that has come and gone |
+//! | the table's file **and** the `xmin` of a covered column | a rewrite within one type, as by `TYPE integer USING n * 100` |
+//! | each partition's file, and the `xmin` that has attached it | a truncated, rewritten, dropped or returned partition |
+//!
+//! A new file alone is upkeep, such as `VACUUM FULL`, and a new `xmin` alone is a constraint, a default or a grant. To keep
+//! the two from adding up, and to accept new columns, the owner [renews](super::renewal) a fingerprint that matches.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::difference::Difference;
+use super::today::{Column, Partitions, Today};
+
+#[derive(Clone, PartialEq, Deserialize, Serialize)]
+pub(super) struct Fingerprint {
+    /// The hash and the `xmin` of each covered column, by its number.
+    columns: BTreeMap<u16, (i32, u32)>,
+    labels: BTreeSet<i32>,
+    /// `None` if the consumer hides all other columns, which may then come and go.
+    dropped: Option<usize>,
+    file: u32,
+    partitions: Partitions,
+    pub(super) origin: Origin,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Origin {
+    Load,
+    /// An earlier release has ordered the load. It had no lists, so the table's first list needs no load.
+    Converted,
+    /// The table's list has changed since the load, so the fingerprint matches nothing.
+    Relisted,
+}
+
+impl Fingerprint {
+    /// Covers the `listed` columns, or without a list all of them.
+    pub(super) fn new(table: &Today, listed: Option<&BTreeSet<u16>>, origin: Origin) -> Self {
+        let mut fingerprint = Self {
+            columns: BTreeMap::new(),
+            labels: BTreeSet::new(),
+            dropped: listed.is_none().then_some(table.dropped.len()),
+            file: table.file,
+            partitions: table.partitions.clone(),
+            origin,
+        };
+        for column in &table.columns {
+            if listed.is_none_or(|listed| listed.contains(&column.number)) {
+                fingerprint.cover(column);
+            }
+        }
+        fingerprint
+    }
+
+    pub(super) fn of_all(table: &Today) -> Self {
+        Self::new(table, None, Origin::Load)
+    }
+
+    pub(super) fn cover(&mut self, column: &Column) {
+        self.columns
+            .insert(column.number, (column.hash, column.xmin));
+        self.labels.extend(&column.labels);
+    }
+
+    pub(super) fn numbers(&self) -> BTreeSet<u16> {
+        self.columns.keys().copied().collect()
+    }
+
+    /// Covers the same columns as they are in `table`.
+    pub(super) fn renewed(&self, table: &Today) -> Self {
+        Self::new(table, Some(&self.numbers()), self.origin).with_dropped(self.dropped)
+    }
+
+    pub(super) fn with_dropped(self, dropped: Option<usize>) -> Self {
+        Self { dropped, ..self }
+    }
+
+    /// Compares everything except [new columns](Self::new_columns).
+    pub(super) fn compare(&self, table: &Today) -> Result<(), Difference> {
+        if self.origin == Origin::Relisted {
+            return Err(Difference::List);
+        }
+        let mut is_altered = false;
+        for (number, (hash, xmin)) in &self.columns {
+            let column = table.columns.iter().find(|column| column.number == *number);
+            let Some(column) = column.filter(|column| column.hash == *hash) else {
+                return Err(Difference::Columns);
+            };
+            is_altered |= column.xmin != *xmin;
+        }
+        if self
+            .dropped
+            .is_some_and(|count| count != table.dropped.len())
+        {
+            return Err(Difference::Columns);
+        }
+        if !self.labels.is_subset(&table.labels()) {
+            return Err(Difference::Labels);
+        }
+        if is_altered && self.file != table.file {
+            return Err(Difference::Rewrite);
+        }
+        // A new partition changes no loaded row.
+        let is_kept = |(oid, recorded)| table.partitions.get(oid) == Some(recorded);
+        if !self.partitions.iter().all(is_kept) {
+            return Err(Difference::Partitions);
+        }
+        Ok(())
+    }
+
+    /// Whether the consumer must show this column.
+    pub(super) fn expects(&self, number: u16) -> bool {
+        self.dropped.is_some() || self.columns.contains_key(&number)
+    }
+
+    /// The columns that a consumer shows, and whose values in old rows the copy lacks.
+    pub(super) fn new_columns<'a>(&self, table: &'a Today) -> Vec<&'a Column> {
+        let is_new = |column: &&Column| {
+            self.expects(column.number) && !self.columns.contains_key(&column.number)
+        };
+        table.columns.iter().filter(is_new).collect()
+    }
+}
