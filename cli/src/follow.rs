@@ -23,7 +23,7 @@ use kvwatch::mirror::View;
 use kvwatch::source::{Source, Status};
 use kvwatch::{Batch, Bookmark, RecvError, Revision, WatchOptions, Watcher};
 use tokio::task::yield_now;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 pub(crate) use self::lines::Lines;
 pub(crate) use self::machine::{AT_START, UNFINISHED};
@@ -51,10 +51,15 @@ const POLL: Duration = Duration::from_millis(20);
 const QUEUE_EVENTS: usize = 1 << 16;
 const QUEUE_BYTES: usize = 32 << 20;
 
-/// The consumer of the lines. The follower never waits between lines and the checkpoint that covers them.
+/// The consumer of the lines. The follower never waits between lines and its report of the checkpoint that covers them.
 pub(crate) trait Output {
     /// Whether it has lines that have not taken effect.
     fn has_waiting(&self) -> bool;
+
+    /// Returns a pause for as long as the follower must wait for the reader of the lines.
+    fn reader_pause(&mut self) -> Result<Option<Duration>, Error> {
+        Ok(None)
+    }
 
     /// Notes that the follower is past its start, and watches for changes.
     fn note_watch(&mut self, _: &Source, _: &Origin) {}
@@ -145,9 +150,16 @@ async fn find_present(plan: &Plan, start: &Start) -> Result<Option<Revision>, Er
     Ok(Some(present.source.hub().revision()))
 }
 
-/// Waits briefly for a live source, because the success of `run --once` says that the command has caught up.
+/// Waits briefly for a live source, because the success of `--once` says that the output has caught up.
+///
+/// `tail` reads a database itself, and also prints the backlog of a stale one, as after the drop of a table.
 async fn require_live(plan: &Plan, handle: &Handle) -> Result<(), Error> {
-    if plan.policy.end != End::CaughtUp {
+    let is_needed = match plan.policy.end {
+        End::Never => false,
+        End::Backlog => handle.origin().kind.is_remote,
+        End::CaughtUp => true,
+    };
+    if !is_needed {
         return Ok(());
     }
     let status = handle.origin().wait_until_live(QUIET).await;
@@ -328,7 +340,7 @@ impl Follower<'_> {
             self.advanced = Instant::now();
         }
         let mark = self.machine.advance(watcher.bookmark());
-        self.record(origin, mark)?;
+        self.record_once_read(origin, mark).await?;
         if let Some(step) = self
             .machine
             .pending(self.machine.has_postponed() && has_state(origin))
@@ -355,6 +367,20 @@ impl Follower<'_> {
             Ok(Err(RecvError::Lagged(lag))) => self.machine.lagged(lag.reason),
             Ok(Err(RecvError::Closed(_))) => Step::NextHub,
         })
+    }
+
+    /// Records a mark at once, and again until the output's reader has taken its lines, so that the keeper stores it.
+    async fn record_once_read(&mut self, origin: &Origin, mark: Mark) -> Result<(), Error> {
+        loop {
+            let pause = self.output.borrow_mut().reader_pause()?;
+            self.record(origin, mark)?;
+            let Some(pause) = pause else {
+                return Ok(());
+            };
+            sleep(pause).await;
+            // A slow reader is no silence of the source.
+            self.advanced = Instant::now();
+        }
     }
 
     /// Whether the position has rested for [`QUIET`], and no backlog is on its way.

@@ -1,14 +1,17 @@
 //! The command `tail`.
 
+mod reader;
 mod slot;
 mod stdout;
 
 use std::cell::RefCell;
 use std::io::{self, BufWriter, IsTerminal as _, Stdout};
+use std::time::Duration;
 
 use kvwatch::Batch;
 use kvwatch::mirror::View;
 
+use self::reader::Reader;
 use crate::args::Tail;
 use crate::error::Error;
 use crate::follow::{Effect, Gap, Intake, Keeper, Lines, Output, Plan, SlotSource, follow};
@@ -16,7 +19,11 @@ use crate::os::stop::Stop;
 use crate::source::Origin;
 
 /// The standard output.
-struct Printer(Lines<BufWriter<Stdout>>);
+struct Printer {
+    lines: Lines<BufWriter<Stdout>>,
+    /// `None` without a position, which alone depends on the reader.
+    reader: Option<Reader>,
+}
 
 pub(crate) async fn run(args: Tail, stop: Stop) -> Result<(), Error> {
     let slot = args.follow.slot.as_deref();
@@ -50,38 +57,57 @@ pub(crate) async fn run(args: Tail, stop: Stop) -> Result<(), Error> {
         match slot {
             Some(source) => slot::print(source, lines, args.once, &stop).await,
             None => {
-                follow(
-                    &Plan::for_tail(&args),
-                    &RefCell::new(Printer(lines)),
-                    &keeper,
-                    stop,
-                )
-                .await
+                let reader = resumes.then(|| Reader::new(args.once));
+                let printer = RefCell::new(Printer { lines, reader });
+                follow(&Plan::for_tail(&args), &printer, &keeper, stop).await?;
+                // After a signal, the time limit of `stop` ends this wait.
+                match printer.into_inner().reader {
+                    Some(mut reader) => reader.wait().await,
+                    None => Ok(()),
+                }
             }
         }
     };
-    tokio::select! {
+    let result = tokio::select! {
         biased;
         () = stdout::closed() => Err(Error::ClosedPipe),
         result = printing => result,
+    };
+    // A reader such as `head` leaves right after its last line, which cancels the wait for it before the next poll.
+    if matches!(result, Ok(()) | Err(Error::ClosedPipe))
+        && matches!(stdout::has_unread(), Ok(false))
+    {
+        keeper.borrow_mut().confirm_received()?;
+    }
+    result
+}
+
+impl Printer {
+    fn lines(&mut self) -> Result<&mut Lines<BufWriter<Stdout>>, Error> {
+        self.reader.as_mut().map_or(Ok(()), Reader::expect_lines)?;
+        Ok(&mut self.lines)
     }
 }
 
 impl Output for Printer {
     fn has_waiting(&self) -> bool {
-        false
+        self.reader.as_ref().is_some_and(Reader::is_behind)
+    }
+
+    fn reader_pause(&mut self) -> Result<Option<Duration>, Error> {
+        self.reader.as_mut().map_or(Ok(None), Reader::pause)
     }
 
     fn reset(&mut self, reason: &str, _: Gap) -> Result<(), Error> {
-        self.0.reset(reason)
+        self.lines()?.reset(reason)
     }
 
     fn state(&mut self, reason: &str, view: &View, origin: &Origin) -> Result<(), Error> {
-        self.0.state(reason, view, origin.has_rows)
+        self.lines()?.state(reason, view, origin.has_rows)
     }
 
     fn changes(&mut self, batch: &Batch<'_>, origin: &Origin) -> Result<Intake, Error> {
-        self.0.changes(batch, origin.has_rows)?;
+        self.lines()?.changes(batch, origin.has_rows)?;
         Ok(Intake::Accepted)
     }
 }

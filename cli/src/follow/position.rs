@@ -201,14 +201,14 @@ impl Keeper {
     ) -> Result<(), Error> {
         let is_first = self.received.replace(checkpoint.clone()).is_none();
         match self.effect {
-            // `tail` has written the lines already, and `store` syncs them.
-            Effect::Synced(_) => self.store(checkpoint, None),
             // `--whole-state` never resumes. It stores its first checkpoint because only an existing file can be locked
             // against a second `run`.
             Effect::Never if is_first => self.store(checkpoint, None),
             Effect::Never => Ok(()),
-            // Lines still wait for the command. If the position passed them, a kill would lose them.
+            // Lines still wait for the command, or in the pipe of `tail`. If the position passed them, a kill would lose them.
             _ if has_waiting => Ok(()),
+            // `tail` has written the lines already, and `store` syncs them.
+            Effect::Synced(_) => self.store(checkpoint, None),
             // The follower announces a state, but the ledger's command has not had any of its lines. Each run marks its
             // own lines as unfinished, so nothing needs to be stored yet.
             Effect::InLedger if checkpoint.progress.unfinished.is_some() => Ok(()),
@@ -301,6 +301,11 @@ impl Keeper {
         if mem::take(&mut self.midway) == Midway::default() {
             return Ok(());
         }
+        self.confirm_received()
+    }
+
+    /// Stores that all lines so far have taken effect.
+    pub(crate) fn confirm_received(&mut self) -> Result<(), Error> {
         self.received()
             .map_or(Ok(()), |received| self.confirm(received))
     }

@@ -23,7 +23,7 @@ const LASTING: Duration = Duration::from_secs(5);
 const HANDOVER: Duration = Duration::from_secs(5);
 
 const NO_STATE: &str =
-    "a consumer keeps no current rows. To load them, run `kvwatch install --slot NAME --state`";
+    "a consumer keeps no current rows. To load them, give --state to `kvwatch install`";
 const NO_COPY: &str = "that needs a copy of the rows, which a slot does not have";
 const ALL_TABLES: &str =
     "a consumer gets all tables of its slot, and `install --slot` chooses them";
@@ -36,7 +36,7 @@ pub(crate) struct SlotSource<'a> {
     /// Replaces the default size of a load's pages.
     pub(crate) page_rows: Option<usize>,
     is_once: bool,
-    /// Kept after a change that cannot be passed, because it then streams again only once that can.
+    /// Kept across connections, because it knows the columns that they have hidden, and a change that they could not pass.
     slot: Option<Slot>,
     has_connected: bool,
     /// The failures since the last connection that has lasted.
@@ -163,9 +163,6 @@ impl<'a> SlotSource<'a> {
             )
         {
             return Err(explain(error));
-        }
-        if !matches!(error, PostgresError::Table { .. }) && !error.is_refusal() {
-            self.slot = None;
         }
         self.failures = self.failures.saturating_add(1);
         if mem::replace(&mut self.said, error.to_string()) != self.said {

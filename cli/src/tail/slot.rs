@@ -4,8 +4,9 @@ use std::io::Write;
 use std::time::Duration;
 
 use kvwatch_postgres::{Consumer, Error as PostgresError, SlotEvent};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
+use super::reader::Reader;
 use super::stdout;
 use crate::database::postgres::require_loaded;
 use crate::error::Error;
@@ -15,18 +16,11 @@ use crate::os::stop::Stop;
 /// The transactions of this time share one sync of the output.
 const CONFIRM_AFTER: Duration = Duration::from_millis(100);
 
-/// No event tells that a pipe is empty.
-const PIPE_POLL: Duration = Duration::from_millis(1);
-
-/// The most time that `--once` waits for its reader. A parent may read only after `tail` has exited.
-const ONCE_WAITS: Duration = Duration::from_secs(5);
-
 /// The transactions that are printed, and not yet confirmed.
 struct Unconfirmed {
     has_commits: bool,
     is_once: bool,
-    /// Whether a wait of `--once` has timed out, and the pipe has not been seen empty since.
-    is_reader_late: bool,
+    reader: Reader,
 }
 
 /// Confirms when it is dropped, if the pipe is empty. A reader such as `head` leaves right after its last line,
@@ -50,7 +44,7 @@ pub(super) async fn print(
     let mut unconfirmed = Unconfirmed {
         has_commits: false,
         is_once,
-        is_reader_late: false,
+        reader: Reader::new(is_once),
     };
     while let Some(consumer) = stop.or(source.connect(|_| ())).await {
         let mut consumer = consumer?;
@@ -120,35 +114,20 @@ impl Unconfirmed {
         consumer: &mut Consumer,
         lines: &mut Lines<impl Write>,
     ) -> Result<(), Error> {
-        // New lines would hide that a late reader has caught up.
-        if self.is_reader_late {
-            self.is_reader_late = stdout::has_unread().map_err(Error::output)?;
+        if self.has_commits {
+            self.reader.expect_lines()?;
         }
         lines
             .out
             .flush()
             .and_then(|()| stdout::sync())
             .map_err(Error::output)?;
-        if self.has_commits && !self.is_reader_late {
+        if self.has_commits {
             let _on_cancel = ConfirmIfRead(consumer);
-            self.wait_for_reader().await?;
+            self.reader.wait().await?;
         }
         consumer.confirm();
         self.has_commits = false;
-        Ok(())
-    }
-
-    /// Waits until the pipe is empty. If its reader leaves first, [`stdout::closed`] ends `tail` during this wait.
-    async fn wait_for_reader(&mut self) -> Result<(), Error> {
-        let began = Instant::now();
-        while stdout::has_unread().map_err(Error::output)? {
-            if self.is_once && began.elapsed() >= ONCE_WAITS {
-                self.is_reader_late = true;
-                break;
-            }
-            // The pause grows, so that an idle reader costs little CPU time.
-            sleep((began.elapsed() / 10).clamp(PIPE_POLL, CONFIRM_AFTER)).await;
-        }
         Ok(())
     }
 }

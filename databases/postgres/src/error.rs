@@ -16,7 +16,8 @@ use kvwatch::{BuildError, WatchError};
 #[non_exhaustive]
 pub enum Error {
     /// The connection string, a `PG` variable, a file that they name, or the name of a table cannot be used. A slot's
-    /// consumer also ends with this if only a column list hides a column, because a retry could show that column.
+    /// consumer also ends with this if only a column list hides a column, or if a hidden column takes a chosen name, because
+    /// a retry could show that column.
     #[error("{reason}")]
     Invalid {
         /// The cause and its remedy.

@@ -117,6 +117,7 @@ impl Slot {
                 wants_prev: false,
                 page_rows: 10_000,
                 former_names: Vec::new(),
+                hidden: Arc::default(),
                 stopped_at: Arc::default(),
             },
         })

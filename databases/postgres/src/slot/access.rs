@@ -188,7 +188,7 @@ impl Access {
         self.column(name).is_some()
     }
 
-    fn stored(&self) -> impl Iterator<Item = &CurrentColumn> {
+    pub(super) fn stored(&self) -> impl Iterator<Item = &CurrentColumn> {
         self.columns.iter().filter(|column| !column.is_generated)
     }
 

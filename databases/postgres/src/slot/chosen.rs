@@ -27,6 +27,9 @@
 //! | 7 | none of these | an added column | no value, if the column certainly is new. Otherwise the consumer stops |
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::access::Access;
 use super::identity::Identity;
@@ -80,6 +83,38 @@ pub(super) enum Place {
     Contested,
     /// Neither the catalog nor the user tells what has happened to it.
     Unknown,
+}
+
+/// The columns that a choice has hidden, by the oids of their tables and their numbers. All connections of one `Slot` share them.
+pub(super) type Hidden = Arc<Mutex<BTreeSet<(u32, u16)>>>;
+
+impl ChosenTable {
+    /// Notes the columns that the choice hides today, and fails if one that it has hidden earlier has a chosen name now.
+    ///
+    /// The error is final, because only the user can tell a secret from the successor of a chosen column.
+    pub(super) fn require_still_hidden(
+        &self,
+        oid: u32,
+        access: &Access,
+        hidden: &Hidden,
+    ) -> Result<(), Error> {
+        let mut hidden = hidden.lock();
+        for column in access.stored() {
+            let is_chosen = self.columns.contains(&column.name);
+            if is_chosen && hidden.contains(&(oid, column.number)) {
+                return Err(Error::invalid(format!(
+                    "a hidden column of table {} has taken the chosen name {:?}. If it is a secret, take that name out of --columns \
+                     now: a restart or a spare consumer delivers the column, unless `install --columns` has recorded a list without it",
+                    self.name, column.name
+                )));
+            }
+            // A chosen column that is only renamed stays shown.
+            if !is_chosen && self.named.iter().all(|own| own.number != column.number) {
+                hidden.insert((oid, column.number));
+            }
+        }
+        Ok(())
+    }
 }
 
 impl ChosenColumn {

@@ -19,7 +19,7 @@ use super::record::{BEGIN, Order, Record};
 use super::renewal::{Limits, renew};
 use super::retention::require_fit_server;
 use super::state::{Publication, ServerSlot, SlotName, State};
-use super::upkeep::{drop_slot, warn_of_gap};
+use super::upkeep::{drop_slot, restore_options, warn_of_gap};
 use crate::catalog::choice::{Choice, Columns};
 use crate::catalog::name::Name;
 use crate::catalog::table::{Table, describe_for_slot};
@@ -353,6 +353,11 @@ impl Installer {
                 Err(self.ask_owner("the publication lacks a table, or has changed"))
             };
         }
+        if earlier.is_some_and(|publication| !publication.has_our_options) {
+            restore_options(&mut self.db, &self.name, self.earlier.members()).await?;
+            // The slot lacks the earlier changes of open transactions.
+            explain_wait(wait_for_writers(&mut self.db)).await?;
+        }
         self.add_tables().await?;
         if self.earlier.slot.is_none() {
             return self.record(self.orders_load.then_some(Order::Owed)).await;
@@ -414,6 +419,12 @@ impl Installer {
 
     /// Fails if the owner has yet to record something for this command.
     fn require_recorded(&self, publication: &Publication) -> Result<(), Error> {
+        if self.earlier.slot.is_none() && !publication.had_slot() {
+            // Otherwise a later `install` would take the loss of the slot for this step, and succeed.
+            return Err(
+                self.ask_owner("the slot is installed, but its publication has yet to record that")
+            );
+        }
         let recorded = |oid| publication.record()?.lists.get(oid);
         if self
             .lists

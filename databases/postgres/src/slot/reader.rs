@@ -151,8 +151,8 @@ fn is_invalid_value(error: &Error) -> bool {
 /// The result of a lookup whose first key is from before a migration: its row counts as gone.
 fn skip_stale_key(member: &Member) -> Found {
     warn_once(&format!(
-        "earlier changes of table {} lack large values, because a migration has changed its key: load the rows again with \
-         `kvwatch install URL --slot NAME --state`",
+        "earlier changes of table {} lack large values, because a migration has changed its key: order a load \
+         of it, unless you have done so since",
         member.name()
     ));
     Found {

@@ -20,8 +20,10 @@ use super::structure::Structure;
 use super::today::Today;
 use crate::catalog::PREAMBLE;
 use crate::catalog::key::{Preference, key_index};
+use crate::catalog::table::number;
 use crate::connection::wire::Connection;
 use crate::error::Error;
+use crate::follow::read::END_OF_LOG;
 
 const VERSION: u64 = 4;
 
@@ -52,6 +54,9 @@ pub(super) struct Record {
     /// The names that earlier records had for a table, by its oid. They stay after it has left, because its changes may still wait.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) former_names: BTreeMap<u32, BTreeSet<String>>,
+    /// The end of the log when a table was found to have left, by the table's name. Its changes wait until the slot has passed that position.
+    #[serde(default)]
+    pub(super) departed: BTreeMap<String, u64>,
     /// The oids of the tables that had no key.
     #[serde(default)]
     pub(super) keyless: Vec<u32>,
@@ -307,6 +312,10 @@ impl Record {
             return Ok(current);
         };
         for (membership, name) in &stored.tables {
+            if !current.tables.contains_key(membership) {
+                let [end] = db.query_one(&format!("SELECT {END_OF_LOG}")).await?;
+                stored.departed.insert(name.clone(), number(&end)?);
+            }
             let oid = stored.oids.get(membership).or(current.oids.get(membership));
             if let Some(oid) = oid.filter(|_| current.tables.get(membership) != Some(name)) {
                 stored
@@ -316,6 +325,9 @@ impl Record {
                     .insert(name.clone());
             }
         }
+        stored
+            .fingerprints
+            .retain(|membership, _| current.tables.contains_key(membership));
         stored
             .lists
             .retain(|table, _| current.oids.values().any(|oid| oid == table));

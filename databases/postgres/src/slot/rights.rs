@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::access::{Access, Subject};
-use super::chosen::{ChosenColumn, ChosenTable, FormerName, find_chosen};
+use super::chosen::{ChosenColumn, ChosenTable, FormerName, Hidden, find_chosen};
 use super::state::{Publication, SlotName};
 use crate::catalog::choice::Columns;
 use crate::catalog::name::{Name, PUBLIC};
@@ -27,6 +27,7 @@ pub(super) struct Grant<'a> {
 pub(super) struct Rights {
     slot: SlotName,
     chosen: Vec<ChosenTable>,
+    hidden: Hidden,
     members: BTreeMap<u32, Name>,
     /// The tables that have had changes, with their names in the stream.
     tables: BTreeMap<u32, Name>,
@@ -46,12 +47,14 @@ impl Rights {
         db: &mut Connection,
         plan: &Plan,
         former_names: &[FormerName],
+        hidden: Hidden,
         publication: &Publication,
         slot: &SlotName,
     ) -> Result<Self, Error> {
         let rights = Self {
             slot: slot.clone(),
             chosen: find_chosen(db, plan, former_names, publication, slot).await?,
+            hidden,
             members: names_in(publication),
             tables: BTreeMap::new(),
             current: BTreeMap::new(),
@@ -78,6 +81,9 @@ impl Rights {
     /// Fails if the consumer might show a column of a member that is meant to stay hidden.
     fn check_shown(&self, access: &Access, table: &Subject<'_>) -> Result<(), Error> {
         access.check_lists(table)?;
+        if let Some(chosen) = self.chosen(table.oid, table.name) {
+            chosen.require_still_hidden(table.oid, access, &self.hidden)?;
+        }
         match self.lists.get(&table.oid) {
             Some(list) => access.require_listed(table, list, &self.slot),
             None => Ok(()),

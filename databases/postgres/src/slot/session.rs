@@ -17,7 +17,7 @@ use postgres_protocol::message::frontend;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, sleep_until, timeout};
 
-use super::chosen::FormerName;
+use super::chosen::{FormerName, Hidden};
 use super::decoder::{Decoder, Described};
 use super::event::SlotEvent;
 use super::load::{Load, Request};
@@ -54,6 +54,7 @@ pub(super) struct Options {
     pub(super) wants_prev: bool,
     pub(super) page_rows: usize,
     pub(super) former_names: Vec<FormerName>,
+    pub(super) hidden: Hidden,
     /// The table of the change that has stopped an earlier consumer.
     pub(super) stopped_at: Arc<Mutex<Option<Described>>>,
 }
@@ -112,8 +113,8 @@ impl Session {
         if let Some(process) = slot.process {
             return Err(in_use(&name, process));
         }
-        let mut rights =
-            Rights::check(&mut db, &plan, &options.former_names, publication, &name).await?;
+        let (names, hidden) = (&options.former_names, options.hidden);
+        let mut rights = Rights::check(&mut db, &plan, names, hidden, publication, &name).await?;
         let stopped_at = options.stopped_at.lock().clone();
         if let Some(table) = stopped_at.filter(|table| table.commit >= slot.confirmed) {
             // Each attempt would repeat the lines before that change which a load or its transaction keeps unconfirmed.

@@ -191,7 +191,7 @@ impl Relation {
             {
                 warn_once(&format!(
                     "new changes of table {} lack the chosen column {name:?}: add it to the column list of the slot's publication, and then \
-                     run `kvwatch install --slot` again",
+                     install the slot again",
                     self.name
                 ));
             }

@@ -9,7 +9,7 @@ use std::fmt;
 use postgres_protocol::escape::escape_literal;
 use serde::Deserialize;
 
-use super::difference::{Difference, for_shell};
+use super::difference::{Difference, for_shell, load_flags};
 use super::record::{Order, Record};
 use super::today::Today;
 use crate::catalog::name::{Name, PUBLIC};
@@ -110,6 +110,8 @@ pub(super) struct Publication {
     oid: u32,
     /// The transaction that has last changed its options or its owner.
     xmin: String,
+    /// Whether it publishes every kind of change, and those of partitions as their parent's.
+    pub(super) has_our_options: bool,
     comment: Option<String>,
     pub(super) owner: String,
     /// Whether this role may alter it.
@@ -150,13 +152,15 @@ impl Member {
     /// Fails if queries of this table show rows whose changes the slot lacks.
     fn require_streamed(&self, slot: &SlotName, order: Order) -> Result<(), Error> {
         if let Some(partition) = &self.unfit_partition {
-            return Err(missed(
-                slot,
-                format!(
-                    "partition {partition} is unlogged, or has a replica identity of its own. Run `ALTER TABLE {partition} SET LOGGED, \
-                     REPLICA IDENTITY DEFAULT`"
-                ),
-            ));
+            let mut reason = format!(
+                "partition {partition} is unlogged, or has a replica identity of its own. Run `ALTER TABLE {partition} SET LOGGED, \
+                 REPLICA IDENTITY DEFAULT`"
+            );
+            if order != Order::Never {
+                let load = load_flags(&self.name(), false);
+                reason = format!("{reason}, and then `kvwatch install URL --slot {slot}{load}`");
+            }
+            return Err(missed(slot, reason));
         }
         let Some(heir) = &self.heir else {
             return Ok(());
@@ -282,7 +286,7 @@ impl Publication {
                 "table {table} was replaced by one that the slot does not have"
             ));
         }
-        (record.xmin != self.xmin)
+        (record.xmin != self.xmin || !self.has_our_options)
             .then(|| "the options or the owner of the publication have changed".to_owned())
     }
 }
@@ -314,6 +318,7 @@ impl State {
                     FROM pg_replication_slots WHERE slot_name = '{name}'),
                 'publication', (SELECT json_build_object(
                     'oid', p.oid::int8, 'xmin', p.xmin, 'comment', obj_description(p.oid, 'pg_publication'),
+                    'has_our_options', pubinsert AND pubupdate AND pubdelete AND pubtruncate AND pubviaroot,
                     'owner', pubowner::regrole, 'is_own', pg_has_role(pubowner, 'USAGE'),
                     'members', ARRAY(SELECT json_build_object(
                         'membership', r.oid::int8, 'oid', c.oid::int8, 'schema', nspname, 'table', relname,
@@ -450,24 +455,24 @@ impl State {
         self.require_own(name)?;
         self.require_intact(name)?;
         self.require_record(name)?;
-        let install = format!("kvwatch install URL --slot {name}");
-        let Some((slot, publication)) = self.slot.as_ref().zip(self.publication.as_ref()) else {
-            let cause = "it does not exist: it was never installed, or a failover, a restore or somebody has removed it";
+        let absent = "it does not exist: it was never installed, or a failover, a restore or somebody has removed it";
+        let Some(publication) = &self.publication else {
+            let remedy = "Install it, with --table for each table, to start at the present";
+            return Err(missed(name, format!("{absent}. {remedy}")));
+        };
+        // A dropped table can return only if a table has its name again.
+        let flag = |table| format!(" --table {}", for_shell(table));
+        let tables = String::from_iter(publication.usurpers.iter().map(flag));
+        let run = format!("Run `kvwatch install URL --slot {name}{tables}`");
+        let Some(slot) = &self.slot else {
             return Err(missed(
                 name,
-                format!("{cause}. Run `{install} --table NAME` to start at the present"),
+                format!("{absent}. {run} to start at the present"),
             ));
         };
         if let Some(gap) = publication.gap() {
-            // A dropped table can return only if a table has its name again.
-            let flag = |table| format!(" --table {}", for_shell(table));
-            let tables = String::from_iter(publication.usurpers.iter().map(flag));
-            return Err(missed(
-                name,
-                format!(
-                    "{gap}. Run `{install}{tables}` to continue with the changes that the slot has"
-                ),
-            ));
+            let purpose = "to continue with the changes that the slot has";
+            return Err(missed(name, format!("{gap}. {run} {purpose}")));
         }
         for member in &publication.members {
             member.require_streamed(name, publication.order())?;

@@ -95,7 +95,7 @@ impl Today {
                 'dropped', ARRAY(SELECT attnum FROM pg_attribute WHERE attrelid = prrelid AND attisdropped),
                 'partitions', (WITH RECURSIVE below(id, attached) AS (
                         SELECT inhrelid, xmin FROM pg_inherits WHERE inhparent = c.oid AND c.relkind = 'p' AND NOT inhdetachpending
-                        UNION ALL SELECT inhrelid, xmin FROM pg_inherits JOIN below ON inhparent = id WHERE NOT inhdetachpending
+                        UNION ALL SELECT inhrelid, i.xmin FROM pg_inherits i JOIN below ON inhparent = id WHERE NOT inhdetachpending
                     ) SELECT coalesce(json_object_agg(id, ARRAY[(SELECT relfilenode::int8 FROM pg_class WHERE oid = id),
                         attached::text::int8]), '{{}}') FROM below),
                 'columns', ARRAY(SELECT json_build_array(attnum, attname, hashtext({DEFINITION} COLLATE \"C\"), a.xmin::text::int8,

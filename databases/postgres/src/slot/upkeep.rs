@@ -2,18 +2,21 @@
 //!
 //! A publication is older than its slot, and outlasts it. In between, it is only altered.
 
+use postgres_protocol::escape::{escape_identifier, escape_literal};
+
 use super::outdated;
 use super::record::{BEGIN, Order, Record};
 use super::retention::after_freeing;
 use super::standby;
-use super::state::{Publication, SlotName, State, in_use};
+use super::state::{Member, Publication, ServerSlot, SlotName, State, in_use};
 use crate::catalog::PREAMBLE;
+use crate::catalog::name::{Name, PUBLIC};
 use crate::catalog::table::describe_for_slot;
 use crate::connection::open::connect;
 use crate::connection::wire::Connection;
 use crate::error::{Error, OWNED_BY};
 use crate::plan::Plan;
-use crate::upkeep::LOCK_TIMEOUT;
+use crate::upkeep::{LOCK_TIMEOUT, publication_options};
 
 /// A [`Slot`](crate::Slot) of a database: from [`Watched::slots`](crate::Watched::slots).
 #[derive(Debug)]
@@ -29,7 +32,7 @@ pub struct SlotReport {
     pub is_limited: bool,
     /// Whether a consumer is connected.
     pub is_consumed: bool,
-    /// The error that any consumer would get.
+    /// The error that any consumer would get, or that waiting changes of a dropped table may cause.
     pub error: Option<Error>,
     /// The size of the retained log beyond which the slot is lost.
     pub allowed_bytes: Option<u64>,
@@ -53,6 +56,10 @@ pub(crate) async fn list(plan: Plan) -> Result<Vec<SlotReport>, Error> {
         });
         let needs_load = !outdated.is_empty();
         warnings.extend(outdated.into_iter().map(|(_, advice)| advice));
+        let error = match complete {
+            Ok((slot, publication)) => find_dropped(&mut db, slot, publication).await?,
+            Err(error) => Some(error),
+        };
         reports.push(SlotReport {
             name: name.to_string(),
             tables: members.map(|member| member.name().in_keys()).collect(),
@@ -65,10 +72,51 @@ pub(crate) async fn list(plan: Plan) -> Result<Vec<SlotReport>, Error> {
                 .slot
                 .as_ref()
                 .is_some_and(|slot| slot.process.is_some() && !slot.is_being_created()),
-            error: complete.and_then(|_| state.require_permission()).err(),
+            error: error.or_else(|| state.require_permission().err()),
         });
     }
     Ok(reports)
+}
+
+/// Finds a dropped table whose changes may still wait, and stop each consumer that does not own the publication.
+async fn find_dropped(
+    db: &mut Connection,
+    slot: &ServerSlot,
+    publication: &Publication,
+) -> Result<Option<Error>, Error> {
+    for (table, left_at) in publication
+        .record()
+        .iter()
+        .flat_map(|record| &record.departed)
+    {
+        // A consumer that has stopped at such a change does not stream.
+        if slot.confirmed >= *left_at || slot.process.is_some() {
+            continue;
+        }
+        let name = Name::parse(table, PUBLIC)?;
+        // Amazon RDS grants replication through a role.
+        let sql = format!(
+            "{PREAMBLE} SELECT string_agg(quote_ident(rolname), ', ') FROM pg_roles r
+            WHERE rolcanlogin AND (rolreplication OR pg_has_role(r.oid, to_regrole('rds_replication'), 'MEMBER'))
+                AND NOT pg_has_role(r.oid, {}::regrole, 'USAGE') AND NOT pg_has_role(r.oid, 'pg_read_all_data', 'USAGE')
+                AND NOT EXISTS(SELECT FROM pg_class WHERE relname = {} AND relnamespace = to_regnamespace({}))",
+            escape_literal(&publication.owner),
+            escape_literal(&name.table),
+            escape_literal(&escape_identifier(&name.schema))
+        );
+        let [roles] = db.query_one(&sql).await?;
+        if !roles.is_empty() {
+            let reason = format!(
+                "it was dropped with its grants, and the slot may still have changes of it, which stop a consumer with the role {roles}. \
+                 If yours stops there, run `CREATE TABLE {0}(); GRANT SELECT ON {0} TO {roles}`, and drop that table once the consumer \
+                 has caught up. Those changes then show all columns: to hide some, create and grant only the others",
+                name.sql()
+            );
+            let table = table.clone();
+            return Ok(Some(Error::Table { table, reason }));
+        }
+    }
+    Ok(None)
 }
 
 pub(super) async fn column_names(plan: Plan) -> Result<Vec<String>, Error> {
@@ -86,16 +134,12 @@ pub(super) async fn remove(plan: Plan, name: SlotName) -> Result<bool, Error> {
     let state = after_freeing(&mut db, &name).await?;
     state.require_primary()?;
     state.require_own(&name)?;
+    let has_state = state.order() != Order::Never;
     if !chosen.is_empty() {
         state.require_intact(&name)?;
         state.require_record(&name)?;
-        if state.order() != Order::Never
-            && state
-                .publication
-                .as_ref()
-                .and_then(Publication::gap)
-                .is_some()
-        {
+        let gap = state.publication.as_ref().and_then(Publication::gap);
+        if has_state && gap.is_some() {
             // Only `install` may accept this gap, because it orders a load.
             state.require_complete(&name)?;
         }
@@ -134,6 +178,12 @@ pub(super) async fn remove(plan: Plan, name: SlotName) -> Result<bool, Error> {
     Record::write(&mut db, &name.publication(), None).await?;
     db.execute("COMMIT").await?;
     warn_of_gap(&name, gap);
+    if has_state {
+        tracing::warn!(
+            "the rows of a removed table stay in the consumer's copy: delete them there, or reset the copy with `kvwatch install \
+             URL --slot {name} --state`"
+        );
+    }
     Ok(true)
 }
 
@@ -161,6 +211,23 @@ async fn remove_whole(
         }
         other => other,
     })
+}
+
+/// Gives the publication our options again, unless the application could then no longer update or delete.
+pub(super) async fn restore_options(
+    db: &mut Connection,
+    name: &SlotName,
+    members: &[Member],
+) -> Result<(), Error> {
+    // A failure of the planning undoes the statement.
+    let trial = |member: &Member| format!("; EXPLAIN DELETE FROM {}", member.name().sql());
+    let sql = format!(
+        "{PREAMBLE} {LOCK_TIMEOUT} ALTER PUBLICATION {} SET (publish = 'insert, update, delete, truncate', {}){}",
+        name.publication(),
+        publication_options(db),
+        String::from_iter(members.iter().map(trial))
+    );
+    db.execute(&sql).await
 }
 
 pub(super) fn warn_of_gap(name: &SlotName, cause: Option<String>) {
