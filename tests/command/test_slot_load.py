@@ -105,7 +105,7 @@ class PageTest(LoadTest):
         self.install('"A b".t')
         self.execute("""INSERT INTO "A b".t SELECT a, b, true, '\\x00ff', 0.1, 'ok', now(), '{"a": 1}', '{1}', 1.50, '1 day', 'secret'
             FROM unnest(ARRAY['a', 'B', 'c''); --', 'D\\', 'é']) b, generate_series(9, 10) a ORDER BY b::citext, a""")
-        self.order_load()
+        self.kvwatch("install", self.url, "--slot=mail", "--state", '--columns="A b".t=c,d,e,f,g,h,i,j"k,span')
         self.url = self.cluster.url("reader:x")
         lines = self.run_once("cat", "--max-rows=1")
         puts, states = ([(line["key"], line["row"]) for line in lines if line["type"] == kind] for kind in ["put", "state"])
@@ -113,7 +113,7 @@ class PageTest(LoadTest):
 
     def test_states_have_only_the_chosen_columns(self):
         self.execute(f"ALTER TABLE events ADD secret text DEFAULT 'secret'; UPDATE events SET body = {LARGE}")
-        self.order_load("events")
+        self.kvwatch("install", self.url, "--slot=mail", "--state", "--columns=events=body")
         self.execute("UPDATE events SET secret = 'other' WHERE id = 1")
         columns = [list(line["row"]) for line in self.drain("--columns=events=body") if line["type"] == "state"]
         self.assertEqual(columns, [["id", "body"]] * 11)
@@ -259,11 +259,11 @@ class DangerTest(LoadTest):
 
     def test_running_consumer_misses_no_first_load(self):
         self.install()
-        self.assertEqual(self.record()["version"], 1)
+        self.assertEqual(self.record()["has_state"], False)
         run = self.consume("cat")
         run.says("watching")
         self.order_load()
-        self.assertEqual((self.until_ready(run), self.record()["version"]), (LOAD, 2))
+        self.assertEqual((self.until_ready(run), self.record()["has_state"]), (LOAD, True))
 
     def test_later_install_keeps_the_state(self):
         self.order_load("events")

@@ -35,9 +35,8 @@ class ReloadTest(LoadTest):
 class OrderTest(ReloadTest):
     def test_only_the_named_tables_load(self):
         self.drain()
-        self.assertEqual(self.record()["version"], 2)
         self.load("notes")
-        self.assertEqual((summary(self.drain()), self.messages, self.record()["version"]), ([*NOTES, "ready"], "", 3))
+        self.assertEqual((summary(self.drain()), self.messages, self.record()["version"]), ([*NOTES, "ready"], "", 4))
         self.execute("CREATE TABLE empty(id integer PRIMARY KEY)")
         self.load("empty", " Events", "public.events")
         self.assertNotIn("reset", self.install("notes"))
@@ -128,7 +127,7 @@ class OrderTest(ReloadTest):
         self.kvwatch("remove", self.url, "--slot=mail")
         self.install("mails")
         self.assertIn("has no state", self.load("mails", status=1))
-        self.assertEqual(self.record()["version"], 1)
+        self.assertEqual(self.record()["has_state"], False)
 
 
 class DifferenceTest(ReloadTest):
@@ -169,8 +168,11 @@ class DifferenceTest(ReloadTest):
         self.assertIn("load that table", self.load("p1", status=1))
 
     def test_upkeep_and_new_partitions_are_silent(self):
-        self.execute("VACUUM FULL ANALYZE")
-        self.execute("""CLUSTER events USING events_pkey; REINDEX TABLE events; CREATE INDEX ON events(body); GRANT SELECT(id) ON events TO public;
+        self.execute("VACUUM FULL ANALYZE events, pg_attribute, pg_inherits")
+        self.execute("VACUUM FREEZE")
+        self.execute("CLUSTER events USING events_pkey")
+        self.install()
+        self.execute("""REINDEX TABLE events; CREATE INDEX ON events(body); GRANT SELECT(id) ON events TO public;
             ALTER TABLE "It's" ALTER name TYPE varchar(9), ALTER n SET DEFAULT 1, ALTER n SET NOT NULL; ALTER TYPE mood ADD VALUE 'new';
             CREATE TABLE rest PARTITION OF "It's" DEFAULT""")
         self.probe()
@@ -182,19 +184,13 @@ class DifferenceTest(ReloadTest):
 
     def test_default_in_a_partition_needs_a_load(self):
         self.execute("""INSERT INTO "It's" VALUES(1)""")
-        for nth, default in enumerate(["1", "random()"]):
+        for nth, (default, cause) in enumerate([("1", 'column "c0"'), ("random()", "rewritten")]):
             self.execute(f"""ALTER TABLE "It's" ADD c{nth} float DEFAULT {default}""")
-            self.assertIn(f'column "c{nth}"', self.probe(status=1))
+            self.assertIn(cause, self.probe(status=1))
             self.load('"It\'s"')
 
-    def test_hidden_enum_needs_no_load(self):
-        self.drain("--columns=\"It's\"=n")
-        for migration in ["ALTER TYPE mood RENAME VALUE 'ok' TO 'fine'", """ALTER TABLE "It's" DROP moods"""]:
-            self.execute(migration)
-            self.probe()
-
     def test_earlier_record_is_silent(self):
-        record = json.dumps({name: value for name, value in self.record().items() if name != "structures"})
+        record = json.dumps({name: value for name, value in self.record().items() if name not in ("fingerprints", "has_state")} | {"version": 2})
         self.execute(f"COMMENT ON PUBLICATION slot_mail_kvwatch IS $${record}$$; ALTER TABLE events DROP body")
         self.load("notes")
         self.assertEqual((summary(self.drain()), self.messages), ([*NOTES, "ready"], ""))

@@ -21,16 +21,14 @@ class RenamedTest(SlotTest):
         return [(line["key"], line["row"]) for line in self.drain(*flags, status=status) if "row" in line]
 
     def test_load_hides_the_old_tables_columns(self):
-        self.order_load("events")
+        self.kvwatch("install", self.url, "--slot=mail", "--state", COLUMNS)
         self.drain(COLUMNS)
         self.execute(f"{RENAME}; {CREATE}; {WRITE}")
-        self.install()
+        self.kvwatch("install", self.url, "--slot=mail", COLUMNS)
         old = ("old/1", {"id": 1, "body": "ada"})
         self.assertRegex(self.refusal(COLUMNS), "old.*installed as events.*its own --columns")
         self.assertEqual(self.rows(COLUMNS, "--columns=old=body"), [old, old, ("events/2", {"id": 2, "body": "bob"})])
-        self.execute(WRITE)
-        # The loaded rows lack the column that is now shown.
-        self.assertEqual(self.rows(COLUMNS, "--columns=old=secret", status=1), [("old/1", {"id": 1, "secret": "hidden"})])
+        self.assertIn('would show column "secret"', self.refusal(COLUMNS, "--columns=old=secret"))
 
     def test_backlog_uses_each_tables_own_list(self):
         self.install()

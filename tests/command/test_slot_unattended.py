@@ -124,10 +124,10 @@ class MigrationTest(SlotTest):
             self.assertEqual(summary(self.drain()), [f"put events/{key}"])
 
     def test_later_record_is_refused(self):
-        self.execute("""COMMENT ON PUBLICATION slot_mail_kvwatch IS '{"version": 4}'""")
+        self.execute("""COMMENT ON PUBLICATION slot_mail_kvwatch IS '{"version": 5}'""")
         for said in [self.refusal(), self.install(status=1)]:
             self.assertIn("later release", said)
-        self.assertEqual(self.record(), {"version": 4})
+        self.assertEqual(self.record(), {"version": 5})
 
     def test_another_identity_index_is_reported(self):
         self.execute("""ALTER TABLE events ALTER body SET NOT NULL; CREATE UNIQUE INDEX by_body ON events(body);
@@ -175,12 +175,13 @@ class RolesTest(SlotTest):
         self.assertIn("as the owner first", self.install_as("reader", status=1))
         self.assertIn("as a role that may replicate", self.install_as("app", status=1))
         self.assertEqual(self.cluster.slots(), 0)
-        self.install_as("reader")
+        self.assertIn("as role app", self.install_as("reader", status=1))
+        self.install_as("app")
         self.execute("DELETE FROM events")
         self.assertEqual(summary(self.drain(url=self.reader)), ["delete events/1"])
 
     def test_second_role_reports_a_vanished_slot(self):
-        for role, status in [("app", 1), ("reader", 0), ("app", 0), ("reader", 0)]:
+        for role, status in [("app", 1), ("reader", 1), ("app", 0), ("reader", 0)]:
             self.install_as(role, status=status)
         self.execute("SELECT pg_drop_replication_slot('mail')")
         self.install_as("app", status=1)
@@ -190,7 +191,7 @@ class RolesTest(SlotTest):
     def test_migration_creates_the_publication(self):
         sql = subprocess.check_output([KVWATCH, "install", self.url, "--slot=mail", "--table=events", "--sql"], text=True)
         self.execute(f"SET ROLE app; {sql}")
-        self.install_as("reader")
+        self.assertIn("as role app", self.install_as("reader", status=1))
         self.execute(f"DELETE FROM events; SET ROLE app; {sql}")
         self.assertEqual(summary(self.drain(url=self.reader)), ["delete events/1"])
 

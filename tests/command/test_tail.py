@@ -1,6 +1,8 @@
 """The optional lines of `kvwatch tail`, and the ways in which it ends."""
 
 import json
+import os
+import select
 import subprocess
 
 from processes import KVWATCH, LIMIT, CommandTest
@@ -63,6 +65,42 @@ class TailTest(CommandTest):
         self.assertEqual(pipe.wait(), 0)
         self.set("b", 1)
         self.assertEqual([it["key"] for it in self.once(*line)], ["settings/b"])
+
+    def test_reader_that_fails_moves_no_position(self):
+        self.kvwatch("install", self.file, "--table", "settings")
+        line = [self.file, "--position", self.directory / "position"]
+        self.once(*line)
+        self.sql("WITH RECURSIVE n(i) AS (VALUES(1) UNION SELECT i + 1 FROM n WHERE i < 100) INSERT INTO settings SELECT i, i FROM n")
+        for flags in [[], ["--once"]]:
+            reader, writer = os.pipe()
+            tail = self.start(KVWATCH, "tail", *line, *flags, stdout=writer)
+            os.close(writer)
+            with open(reader, "rb", buffering=0) as pipe:
+                self.assertEqual(json.loads(pipe.readline()), {"type": "start"})
+                self.assertTrue(select.select([pipe], [], [], LIMIT)[0])
+            self.assertEqual(tail.wait(), 0)
+        self.assertEqual(len(self.once(*line)), 100)
+
+    def test_parent_may_read_after_the_exit(self):
+        self.kvwatch("install", self.file, "--table", "settings")
+        line = [self.file, "--position", self.directory / "position"]
+        self.once(*line)
+        self.set("a", 1)
+        with subprocess.Popen([KVWATCH, "tail", "--once", *line], stdout=subprocess.PIPE) as tail:
+            self.assertEqual(tail.wait(LIMIT), 0)
+            self.assertIn(b"settings/a", tail.stdout.read())
+        self.assertEqual(self.once(*line), [])
+
+    def test_once_fails_behind_a_stale_server(self):
+        self.kvwatch("install", self.file, "--table", "settings")
+        self.set("a", 1)
+        url = self.serve(self.file, "--table", "settings").url
+        line = [url, "--position", self.directory / "position"]
+        self.once(*line)
+        self.sql("DROP TABLE settings")
+        for arguments in [[url], line]:
+            said = self.kvwatch("tail", "--once", *arguments, status=1)
+            self.assertEqual(("cannot catch up" in said, "settings/a" in said), (True, False), said)
 
     def test_bash_completes_flags(self):
         script = 'source <("$0" completions bash); COMP_WORDS=(kvwatch run --set); COMP_CWORD=2; _kvwatch kvwatch --set run; echo $COMPREPLY'

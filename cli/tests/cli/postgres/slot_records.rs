@@ -1,9 +1,10 @@
-//! The optional fields of a slot's record, as version 0.1.0 stores them.
+//! The fields of a slot's record, as version 0.1.0 stores them.
 
 use std::fs;
 use std::path::Path;
 
 use super::Database;
+use crate::support::json::parse;
 
 fn open_sample(name: &str) -> Database {
     let database = Database::new("9cf17826", "index");
@@ -47,4 +48,82 @@ fn install_reports_a_lost_slot() {
     database.sql("SELECT pg_drop_replication_slot('index')");
     let (_, messages) = attempt(&database, "install", "");
     assert!(messages.contains("it was gone"), "{messages}");
+}
+
+fn version(database: &Database) -> u64 {
+    let comment = "SELECT obj_description(oid, 'pg_publication') FROM pg_publication";
+    parse(&database.cluster.sql(comment))["version"]
+        .as_u64()
+        .unwrap()
+}
+
+#[test]
+fn only_install_raises_the_version() {
+    let database = open_sample("slot-shown.sql");
+    database.sql("ALTER TABLE notes ADD later text");
+    attempt(&database, "tail", "--once --columns users=name");
+    database.run("remove", "--table users");
+    assert_eq!(version(&database), 2);
+    database.run("install", "");
+    assert_eq!(version(&database), 4);
+}
+
+#[test]
+fn wrong_copy_stays_wrong() {
+    let database = open_sample("slot-shown.sql");
+    database.sql("UPDATE docs SET lang = NULL");
+    for flags in ["", "--columns docs=id"] {
+        database.run("install", flags);
+        let (status, messages) = attempt(&database, "status", "");
+        assert_eq!(status, Some(1), "{messages}");
+    }
+    database.run("install", "--load docs");
+    database.run("status", "");
+}
+
+#[test]
+fn only_the_first_list_needs_no_load() {
+    const CHOICE: &str = "--columns users=name --columns users_old=name";
+    let database = open_sample("slot.sql");
+    database.sql("ALTER TABLE users ADD token text DEFAULT 'x'; INSERT INTO users VALUES (1)");
+    database.run("install", "--load docs");
+    let (status, messages) = attempt(&database, "tail", &format!("--once {CHOICE}"));
+    assert_eq!(status, Some(1), "{messages}");
+    assert!(
+        messages.contains("--columns public.users=id,name`"),
+        "{messages}"
+    );
+
+    database.run("install", "");
+    database.run("install", CHOICE);
+    assert_eq!(
+        database
+            .run("tail", &format!("--once {CHOICE}"))
+            .lines()
+            .count(),
+        1
+    );
+    database.run("install", "--columns users=id");
+    assert_eq!(attempt(&database, "status", "").0, Some(1));
+}
+
+#[test]
+fn fingerprints_match_until_a_migration() {
+    let database = open_sample("slot-fingerprints.sql");
+    let needed_loads = || attempt(&database, "status", "").1.matches("--load").count();
+    database.sql(
+        "ALTER TABLE users ADD token text DEFAULT 'x'; ALTER TABLE docs ALTER title TYPE text",
+    );
+    // The list of `notes` has changed.
+    assert_eq!(needed_loads(), 1);
+    let (_, messages) = attempt(&database, "tail", "--once --columns notes=id");
+    assert!(
+        messages.contains("would show column \"hash\""),
+        "{messages}"
+    );
+
+    database.sql("TRUNCATE rest");
+    assert_eq!(needed_loads(), 2);
+    database.sql("ALTER TABLE users ALTER name TYPE text USING upper(name)");
+    assert_eq!(needed_loads(), 3);
 }

@@ -185,9 +185,9 @@ fn another_role_completes_the_printed_statement() {
     );
     database.sql(&database.run("install", "--table notes --sql"));
     let slot = format!("{} --slot index", cluster.url_of("reader"));
-    database
-        .directory
-        .run(&format!("install {slot} --table notes"));
+    // The owner has yet to record that the slot exists, which delays no change.
+    let install = format!("install {slot} --table notes");
+    assert_eq!(database.directory.status(&install), Some(1));
     database.sql("UPDATE notes SET note = 'second'");
     let output = database.directory.run(&format!("tail {slot} --once"));
     assert_eq!(keys_of(&output, CHANGES), ["notes/1"]);
