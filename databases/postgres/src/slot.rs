@@ -3,32 +3,33 @@
 //! The slot is the only position. There is no hub and no copy of the rows, and the stream itself describes the tables.
 //!
 //! ```text
-//!   consumer   the caller's end: events and confirmations
-//!   monitor    its metrics
-//!   session    its thread: the two connections, and the checks of each second
-//!   outbox     the events that wait, also for their large values
-//!   decoder    the messages of pgoutput, as events
-//!   load       the place of a load, as messages in the log
-//!   cursor     the work that is left of it
-//!   reader     current rows, by the queries of a layout
-//!   shape      the key and the columns of events
-//!   rights     keeps the access to each table current
-//!   chosen     the chosen columns, across migrations
-//!   identity   today's column for each column of a change
-//!   access     the columns that the role may read
-//!   install    the publication, the slot, and the order of a load
-//!   gap        the missed changes that an install reports
-//!   upkeep     listing and removing
-//!   state      the slot and its publication in the catalog
-//!   retention  the log that the server keeps
-//!   record     the publication's comment
-//!   today      the tables as the catalog has them
+//!   consumer    the caller's end: events and confirmations
+//!   monitor     its metrics
+//!   session     its thread: the two connections, and the checks of each second
+//!   outbox      the events that wait, also for their large values
+//!   decoder     the messages of pgoutput, as events
+//!   load        the place of a load, as messages in the log
+//!   cursor      the work that is left of it
+//!   reader      current rows, by the queries of a layout
+//!   shape       the key and the columns of events
+//!   rights      keeps the access to each table current
+//!   chosen      the chosen columns, across migrations
+//!   identity    today's column for each column of a change
+//!   access      the columns that the role may read
+//!   install     the publication, the slot, and the order of a load
+//!   fitness     the tables and servers that `install` accepts
+//!   gap         the missed changes that an install reports
+//!   upkeep      listing and removing
+//!   state       the slot and its publication in the catalog
+//!   retention   the log that the server keeps
+//!   record      the publication's comment
+//!   today       the tables as the catalog has them
 //!   fingerprint the tables as their copies have them
-//!   structure  the same in the records of earlier releases
-//!   renewal    accepts empty columns into fingerprints
-//!   lists      the columns that the consumer is meant to show
-//!   outdated   the tables that need a load since a migration
-//!   difference the reason for such a load
+//!   structure   the same in the records of earlier releases
+//!   renewal     accepts empty columns into fingerprints
+//!   lists       the columns that the consumer is meant to show
+//!   outdated    the tables that need a load since a migration
+//!   difference  the reason for such a load
 //! ```
 
 mod access;
@@ -39,6 +40,7 @@ mod decoder;
 mod difference;
 mod event;
 mod fingerprint;
+mod fitness;
 mod gap;
 mod identity;
 mod install;

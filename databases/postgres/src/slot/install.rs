@@ -12,12 +12,12 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
 use super::difference::Difference;
+use super::fitness::{check_table, require_fit_server, require_unrelated};
 use super::gap;
 use super::lists::{self, Lists};
 use super::load::Request;
 use super::record::{BEGIN, Order, Record};
 use super::renewal::{Limits, renew};
-use super::retention::require_fit_server;
 use super::state::{Publication, ServerSlot, SlotName, State};
 use super::upkeep::{drop_slot, restore_options, warn_of_gap};
 use crate::catalog::choice::{Choice, Columns};
@@ -114,39 +114,6 @@ pub(super) async fn install(plan: Plan, name: SlotName, wishes: Wishes) -> Resul
         &installer.new_tables,
         installer.orders_load,
     )
-}
-
-fn check_table(table: &Table) -> Result<(), Error> {
-    table.warn_of_rival_key();
-    if table.key.is_empty() && table.is_partitioned {
-        tracing::warn!(
-            "table {} has no key, and a new partition inherits no replica identity: give each REPLICA IDENTITY FULL, or its \
-             updates and deletes fail",
-            table.name
-        );
-    }
-    table
-        .obstacle
-        .clone()
-        .map_or(Ok(()), |obstacle| Err(Error::NoSlot(obstacle)))
-}
-
-/// The changes of a partition come under the keys of its parent, so the other rows in a copy would stay for ever.
-fn require_unrelated(table: &Table, publication: &Publication) -> Result<(), Error> {
-    for member in &publication.members {
-        let name = member.name();
-        if member.partitions.contains(&table.oid) {
-            return Err(table.unfit(format!(
-                "its changes come as those of {name}: load that table"
-            )));
-        }
-        if table.descendants.contains(&member.oid) {
-            return Err(table.unfit(format!(
-                "the slot has its partition {name}: remove that, and give --table and --state"
-            )));
-        }
-    }
-    Ok(())
 }
 
 /// Whether the slot has a state that its consumer cannot have in full.

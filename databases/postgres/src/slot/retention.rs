@@ -5,9 +5,9 @@ use std::time::Instant;
 use tokio::time::sleep;
 
 use super::state::{SlotName, State};
-use crate::catalog::{PREAMBLE, obstacles};
+use crate::catalog::PREAMBLE;
 use crate::connection::wire::Connection;
-use crate::error::{Error, Obstacle};
+use crate::error::Error;
 use crate::follow::waiting::pause;
 use crate::warning::warn_once;
 
@@ -18,26 +18,6 @@ const FREEING: &str = "kvwatch frees the log";
 /// transaction needs, whose changes then have wrong values.
 const MAY_ADVANCE: &str = "(SELECT version % 10000 >= CASE version / 10000 WHEN 15 THEN 13 WHEN 16 THEN 9 WHEN 17 THEN 5 ELSE 0 END
     FROM CAST(current_setting('server_version_num') AS integer) version)";
-
-/// Fails if the server cannot have a slot, or if a slot's log could fill its disk and the caller has not said that this `is_safe`.
-pub(super) async fn require_fit_server(db: &mut Connection, is_safe: bool) -> Result<(), Error> {
-    if let Some(obstacle) = obstacles::judge(db, &[])
-        .await?
-        .of_server
-        .into_iter()
-        .next()
-    {
-        return Err(Error::NoSlot(obstacle));
-    }
-    if !is_safe {
-        return Err(Error::NoSlot(Obstacle::new(
-            "the server has no max_slot_wal_keep_size, so a slot that nobody consumes would fill its disk",
-            "run `ALTER SYSTEM SET max_slot_wal_keep_size = '10GB'` with a size that the disk can spare, and `SELECT \
-             pg_reload_conf()`. Or accept that risk with --allow-unlimited-wal",
-        )));
-    }
-    Ok(())
-}
 
 /// Lets the slot give up the log before its own position. The server finishes this also after we have left.
 ///
