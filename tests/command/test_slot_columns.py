@@ -70,11 +70,12 @@ class ColumnsTest(SlotTest):
         self.install()
         self.assertIn("lacks the chosen column", self.refusal("--columns=events=email"))
 
-    def test_running_consumer_follows_a_rename_before_reuse(self):
+    def test_running_consumer_stops_at_a_reused_name(self):
         run = self.consume("cat", "--columns=events=body")
         run.says("watching")
         self.execute("BEGIN; ALTER TABLE events RENAME body TO old; INSERT INTO events VALUES(1, 'ada'); ALTER TABLE events ADD body text; COMMIT")
-        self.assertEqual(json.loads(run.line())["row"], {"id": 1, "body": "ada"})
+        self.assertEqual(run.wait(), 1)
+        self.assertEqual(self.rows("body:=old"), [{"id": 1, "body": "ada"}])
 
     def test_unpublished_choice_gets_a_warning(self):
         self.execute("ALTER PUBLICATION slot_mail_kvwatch SET TABLE events(id, body)")

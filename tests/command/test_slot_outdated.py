@@ -179,6 +179,19 @@ class CorrectCopyTest(OutdatedTest):
         self.execute("UPDATE events SET note = 'x'")
         self.assert_passes()
 
+    def test_load_of_a_new_table_accepts_columns(self):
+        self.execute("ALTER TABLE events ADD note text")
+        self.load("notes")
+        self.probe()
+
+    def test_install_explains_a_refused_search(self):
+        self.execute("""CREATE ROLE app LOGIN PASSWORD 'x'; ALTER TABLE events OWNER TO app;
+            GRANT CREATE ON DATABASE postgres TO app; ALTER PUBLICATION slot_mail_kvwatch OWNER TO app""")
+        owner = ["install", self.cluster.url("app:x"), "--slot=mail"]
+        self.kvwatch(*owner)
+        self.execute("ALTER TABLE events ADD note text, ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
+        self.assertRegex(self.kvwatch(*owner), 'cannot tell whether column "note".*row-level')
+
     def test_running_owner_accepts_an_empty_column(self):
         run = self.consume("cat")
         run.says("watching")
@@ -230,6 +243,23 @@ class ListTest(OutdatedTest):
         self.run_printed(self.messages)
         self.assert_passes(url=self.reader)
         self.assert_passes(CHOICE)
+
+    def test_load_waits_for_the_listed_columns(self):
+        self.reload(CHOICE)
+        tail = self.tail(self.url, "--slot=mail", CHOICE)
+        self.execute("INSERT INTO events VALUES(11)")
+        self.list_columns(f"{CHOICE},ssn", "--load=events")
+        tail.says("a load waits")
+        tail.terminate()
+        self.assertEqual(summary(map(json.loads, tail.lines.queue))[:2], ["start", "put events/11"])
+        self.assertEqual(self.drain(CHOICE, status=1), [])
+        self.assertEqual([line["row"]["ssn"] for line in self.drain(f"{CHOICE},ssn") if "row" in line], ["secret"] * 11)
+
+    def test_printed_list_suits_a_renamed_table(self):
+        self.reload(CHOICE)
+        self.execute("ALTER TABLE events RENAME TO mails")
+        self.run_printed(self.refusal("--columns=mails=ssn"))
+        self.assert_passes("--columns=mails=ssn")
 
     def test_wider_consumer_stops(self):
         self.reload(CHOICE)

@@ -40,9 +40,9 @@ class RemedyTest(SlotTest):
         self.execute("DELETE FROM events")
 
     def test_hidden_column_with_a_chosen_name_stops(self):
-        self.execute("ALTER TABLE events ADD secret text")
         self.install()
         tail = self.tail(self.url, "--slot=mail", "--columns=events=body")
+        self.execute("ALTER TABLE events ADD secret text")
         self.execute("ALTER TABLE events DROP body; ALTER TABLE events RENAME secret TO body; INSERT INTO events VALUES(1, 'password')")
         tail.says("a restart .* delivers the column")
         self.assertEqual(tail.wait(), 1)
@@ -75,7 +75,8 @@ class RemedyTest(SlotTest):
         self.probe()
 
     def test_dropped_table_stops_no_single_role(self):
-        self.install()
+        self.execute("CREATE ROLE standby LOGIN REPLICATION; CREATE TABLE notes(id integer PRIMARY KEY)")
+        self.install("events", "notes")
         self.execute("INSERT INTO events VALUES(1); DROP TABLE events")
         self.run_printed(self.probe(status=1), status=1)
         self.probe()

@@ -36,7 +36,7 @@ pub(crate) struct SlotSource<'a> {
     /// Replaces the default size of a load's pages.
     pub(crate) page_rows: Option<usize>,
     is_once: bool,
-    /// Kept across connections, because it knows the columns that they have hidden, and a change that they could not pass.
+    /// Kept across connections, because it knows which columns the first one has chosen, and a change that they could not pass.
     slot: Option<Slot>,
     has_connected: bool,
     /// The failures since the last connection that has lasted.

@@ -16,7 +16,7 @@ use kvwatch::{BuildError, WatchError};
 #[non_exhaustive]
 pub enum Error {
     /// The connection string, a `PG` variable, a file that they name, or the name of a table cannot be used. A slot's
-    /// consumer also ends with this if only a column list hides a column, or if a hidden column takes a chosen name, because
+    /// consumer also ends with this if only a column list hides a column, or if another column takes a chosen name, because
     /// a retry could show that column.
     #[error("{reason}")]
     Invalid {

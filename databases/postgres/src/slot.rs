@@ -119,7 +119,7 @@ impl Slot {
                 wants_prev: false,
                 page_rows: 10_000,
                 former_names: Vec::new(),
-                hidden: Arc::default(),
+                first_numbers: Arc::default(),
                 stopped_at: Arc::default(),
             },
         })
@@ -158,7 +158,7 @@ impl Slot {
     /// [chosen columns](crate::Watched::table_columns). `install` then refuses a slot without a state.
     ///
     /// A list names the columns that the consumer shows, and hides nothing itself. After a change of the list, the table
-    /// [needs a load](SlotMonitor::needed_loads). Without this call, `install` records chosen columns too, but clears no list.
+    /// [needs a load](SlotMonitor::needed_loads). Without this call, `install` records chosen columns only if the table has no list yet.
     ///
     /// # Errors
     /// [`Invalid`](Error::Invalid) if this is not the name of a table.
@@ -233,7 +233,7 @@ impl Slot {
     /// these rights, each does its part, and gets an error that names the next one.
     ///
     /// For a slot with a state, call it after each migration: it accepts the new columns that are still empty, which then need no load.
-    /// It also records the [chosen columns](crate::Watched::table_columns) of the named tables, which the consumer must then show.
+    /// It also records the [chosen columns](crate::Watched::table_columns) of each named table that has no [list](Self::replace_list) yet.
     ///
     /// After [`Missed`](Error::Missed), this repairs the slot, so that consumers can continue. It then returns `Missed` once,
     /// unless it has ordered a load and no table is gone.

@@ -3,13 +3,11 @@
 //! The stream names columns as they were at the change, and the catalog as they are now. Wherever any column is hidden,
 //! a column must therefore be readable now: by its position if that is certain, and else by its name.
 
-use std::collections::BTreeSet;
-
 use postgres_protocol::escape::escape_literal;
 use serde::Deserialize;
 
 use super::difference::load_flags;
-use super::lists::Shown;
+use super::lists::{RecordedList, Shown};
 use super::state::SlotName;
 use crate::catalog::PREAMBLE;
 use crate::catalog::choice::Columns;
@@ -137,13 +135,16 @@ impl Access {
     pub(super) fn require_listed(
         &self,
         table: &Subject<'_>,
-        list: &BTreeSet<u16>,
+        list: &RecordedList,
         slot: &SlotName,
     ) -> Result<(), Error> {
         let published = Vec::from_iter(self.stored().filter(|column| column.is_published));
         let mut shown = published.clone();
         shown.retain(|column| column.is_readable && self.is_chosen(column, table.chosen));
-        let Some(unlisted) = shown.iter().find(|column| !list.contains(&column.number)) else {
+        let Some(unlisted) = shown
+            .iter()
+            .find(|column| !list.numbers.contains(&column.number))
+        else {
             return Ok(());
         };
         let shown = Shown {
@@ -153,7 +154,11 @@ impl Access {
         };
         Err(Error::Table {
             table: table.name.to_string(),
-            reason: shown.advice(&unlisted.name, slot, &load_flags(table.name, false)),
+            reason: shown.advice(
+                &unlisted.name,
+                slot,
+                &load_flags(table.name, list.is_renamed),
+            ),
         })
     }
 
@@ -188,7 +193,7 @@ impl Access {
         self.column(name).is_some()
     }
 
-    pub(super) fn stored(&self) -> impl Iterator<Item = &CurrentColumn> {
+    fn stored(&self) -> impl Iterator<Item = &CurrentColumn> {
         self.columns.iter().filter(|column| !column.is_generated)
     }
 

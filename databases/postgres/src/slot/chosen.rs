@@ -23,10 +23,9 @@
 //! | 3 | a former name | a drop and an add, with `text:=body` | that column, unless it has a rival |
 //! | 4 | a namesake that may be the chosen column | a new type, by a drop and an add | the namesake |
 //! | 5 | a pair with another name | a rename | the pair, unless there also is a namesake |
-//! | 6 | the name that the consumer's column has today | the column was renamed after the start, and a new one took its name | that column |
-//! | 7 | none of these | an added column | no value, if the column certainly is new. Otherwise the consumer stops |
+//! | 6 | none of these | an added column | no value, if the column certainly is new. Otherwise the consumer stops |
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -85,35 +84,32 @@ pub(super) enum Place {
     Unknown,
 }
 
-/// The columns that a choice has hidden, by the oids of their tables and their numbers. All connections of one `Slot` share them.
-pub(super) type Hidden = Arc<Mutex<BTreeSet<(u32, u16)>>>;
+/// The numbers of the columns that had the chosen names at first, by the oids of their tables. All connections of one `Slot` share them.
+pub(super) type FirstNumbers = Arc<Mutex<BTreeMap<u32, BTreeSet<u16>>>>;
 
 impl ChosenTable {
-    /// Notes the columns that the choice hides today, and fails if one that it has hidden earlier has a chosen name now.
+    /// Fails if a chosen name has passed to a column that was not chosen at first.
     ///
-    /// The error is final, because only the user can tell a secret from the successor of a chosen column.
-    pub(super) fn require_still_hidden(
+    /// The catalog does not show whether that column was hidden under another name meanwhile. The error is final, because only
+    /// the user can tell a secret from the successor of a chosen column.
+    pub(super) fn require_same_columns(
         &self,
         oid: u32,
         access: &Access,
-        hidden: &Hidden,
+        first: &FirstNumbers,
     ) -> Result<(), Error> {
-        let mut hidden = hidden.lock();
-        for column in access.stored() {
-            let is_chosen = self.columns.contains(&column.name);
-            if is_chosen && hidden.contains(&(oid, column.number)) {
-                return Err(Error::invalid(format!(
-                    "a hidden column of table {} has taken the chosen name {:?}. If it is a secret, take that name out of --columns \
-                     now: a restart or a spare consumer delivers the column, unless `install --columns` has recorded a list without it",
-                    self.name, column.name
-                )));
-            }
-            // A chosen column that is only renamed stays shown.
-            if !is_chosen && self.named.iter().all(|own| own.number != column.number) {
-                hidden.insert((oid, column.number));
-            }
-        }
-        Ok(())
+        let mut columns = self.named.iter().filter_map(|own| access.column(&own.name));
+        let mut first = first.lock();
+        let numbers = columns.clone().map(|column| column.number);
+        let first = first.entry(oid).or_insert_with(|| numbers.collect());
+        let Some(column) = columns.find(|column| !first.contains(&column.number)) else {
+            return Ok(());
+        };
+        Err(Error::invalid(format!(
+            "another column of table {} has taken the chosen name {:?}. If it is a secret, take that name out of --columns \
+             now: a restart or a spare consumer delivers the column, unless `install --columns` has recorded a list without it",
+            self.name, column.name
+        )))
     }
 }
 
@@ -128,7 +124,7 @@ impl ChosenColumn {
     ) -> Place {
         // Today's column with the number that the chosen one had at the consumer's start.
         let original = access.column_at(self.table, self.number);
-        // A later migration may have given the name to another column. The name wins, because tools change a type that way.
+        // Two chosen columns may have swapped their names since. The name wins.
         let current = access.column(&self.name).or(original);
         let former_names = self.valid_former_names(access);
 
@@ -176,14 +172,9 @@ impl ChosenColumn {
             // Rule 5. If the change has both columns, only the user knows which one was in use.
             Some(_) if namesake.is_some() => Place::Unknown,
             Some(position) => if_readable(position),
-            // Rules 6 and 7. The user says that the column is new, or it follows all columns of the change.
+            // Rule 6. The user says that the column is new, or it follows all columns of the change.
             None if former_names.contains(&None) || access.was_added_after(current, names) => {
-                // If the original was renamed while the consumer ran, the change has the value under the new name.
-                // Without such a rename, this search would find the namesake, whose value may be a secret.
-                let renamed = original.filter(|column| column.name != self.name);
-                let followed =
-                    renamed.and_then(|column| names.iter().position(|name| *name == column.name));
-                followed.map_or(Place::New, if_readable)
+                Place::New
             }
             // A drop and an add without a former name, or a new column beside a drop or a rename.
             None => Place::Unknown,

@@ -61,7 +61,7 @@ impl Fingerprint {
         fingerprint
     }
 
-    pub(super) fn of_all(table: &Today) -> Self {
+    pub(super) fn from_table(table: &Today) -> Self {
         Self::new(table, None, Origin::Load)
     }
 

@@ -79,7 +79,7 @@ pub(super) async fn install(plan: Plan, name: SlotName, wishes: Wishes) -> Resul
     let mut lists = Lists::new();
     if wishes.wants_state || earlier.order() != Order::Never {
         plan.require_single_lists()?;
-        lists = lists::find(&plan, &new_tables, &wishes.lists);
+        lists = lists::find(&plan, &new_tables, &wishes.lists, &earlier);
     } else if !wishes.lists.is_empty() {
         return Err(Error::invalid(NO_LISTS));
     }
@@ -99,6 +99,8 @@ pub(super) async fn install(plan: Plan, name: SlotName, wishes: Wishes) -> Resul
         orders_load: wishes.wants_state || is_load_due,
     };
     if !partial.is_empty() && !wishes.wants_state {
+        // A new table gets its own load, and the others keep their fingerprints.
+        installer.orders_load = false;
         return installer.load_partly(&partial).await;
     }
     installer.install_whole(&plan, &wishes).await?;

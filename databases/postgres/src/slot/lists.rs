@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::difference::{quote, with_schema};
-use super::state::SlotName;
+use super::state::{Publication, SlotName, State};
 use crate::catalog::choice::Columns;
 use crate::catalog::name::Name;
 use crate::catalog::table::Table;
@@ -15,18 +15,30 @@ use crate::plan::Plan;
 /// The list to record for each table, by its oid. `None` clears it.
 pub(super) type Lists = BTreeMap<u32, Option<BTreeSet<u16>>>;
 
-/// Finds the chosen columns of the plan's `tables`. A `replaced` table without a choice loses its list.
-pub(super) fn find(plan: &Plan, tables: &[Table], replaced: &[Name]) -> Lists {
+/// Finds the chosen columns of the plan's `tables`. Only a `replaced` table loses a list that the record has.
+///
+/// A program that calls `install` at each start must not accept a secret that has taken a chosen name.
+pub(super) fn find(plan: &Plan, tables: &[Table], replaced: &[Name], state: &State) -> Lists {
+    let record = state.publication.as_ref().and_then(Publication::record);
     let mut lists = Lists::new();
     for (table, choice) in tables.iter().zip(&plan.tables) {
-        if choice.columns != Columns::All {
+        let has_list = record.is_some_and(|record| record.lists.contains_key(&table.oid));
+        if !has_list || replaced.iter().any(|name| plan.qualify(name) == table.name) {
             let numbers = table.columns.iter().map(|column| column.number);
-            lists.insert(table.oid, Some(numbers.collect()));
-        } else if replaced.iter().any(|name| plan.qualify(name) == table.name) {
-            lists.insert(table.oid, None);
+            lists.insert(
+                table.oid,
+                (choice.columns != Columns::All).then(|| numbers.collect()),
+            );
         }
     }
     lists
+}
+
+/// The list that the record has for a table.
+pub(super) struct RecordedList {
+    pub(super) numbers: BTreeSet<u16>,
+    /// Whether the table was renamed since its load, so that only a load of all tables can follow a new list.
+    pub(super) is_renamed: bool,
 }
 
 /// The columns of a table that a consumer shows.

@@ -11,6 +11,7 @@ use super::rights::Rights;
 use super::state::{Member, Publication, SlotName};
 use super::today::Today;
 use crate::catalog::choice::Columns;
+use crate::error::Error;
 
 /// Returns the advice for each such table, with the position of the table's last order. A consumer gives its `rights`.
 pub(super) fn find(
@@ -31,6 +32,25 @@ pub(super) fn find(
         Some((record.ordered_at(member.oid)?, advice))
     };
     publication.members.iter().filter_map(advise).collect()
+}
+
+/// Finds a table with a recorded list, of which the consumer shows other columns.
+pub(super) fn find_unmet_list(
+    publication: &Publication,
+    slot: &SlotName,
+    rights: &Rights,
+) -> Option<Error> {
+    let record = publication.record()?;
+    publication.members.iter().find_map(|member| {
+        record.lists.get(&member.oid)?;
+        let table = publication.tables.get(&member.oid)?;
+        let chosen = rights.columns(member.oid, &member.name());
+        let advice = compare_shown(record, member, table, chosen, slot)?;
+        Some(Error::Table {
+            table: member.name().to_string(),
+            reason: format!("a load waits, because {advice}"),
+        })
+    })
 }
 
 /// Returns advice if a consumer with these `chosen` columns shows other columns than the record expects.
@@ -59,7 +79,7 @@ fn compare_shown(
         columns.find(|column| is_expected(column.number) != numbers.contains(&column.number))?;
 
     let name = member.name();
-    let load = if record.is_free_list(table, &numbers) {
+    let load = if record.takes_list_without_load(table, &numbers) {
         String::new()
     } else {
         load_flags(&name, record.difference(table) == Some(Difference::Name))

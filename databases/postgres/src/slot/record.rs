@@ -247,7 +247,7 @@ impl Record {
             return;
         }
         if let Some(table) = table {
-            let origin = if list.is_some_and(|list| self.is_free_list(table, list)) {
+            let origin = if list.is_some_and(|list| self.takes_list_without_load(table, list)) {
                 Origin::Load
             } else {
                 Origin::Relisted
@@ -262,7 +262,7 @@ impl Record {
     }
 
     /// Whether a list needs no load, because it only names the columns that the consumer of an earlier release has shown.
-    pub(super) fn is_free_list(&self, table: &Today, list: &BTreeSet<u16>) -> bool {
+    pub(super) fn takes_list_without_load(&self, table: &Today, list: &BTreeSet<u16>) -> bool {
         self.matching(table).is_ok_and(|fingerprint| {
             fingerprint.origin == Origin::Converted && list.is_subset(&fingerprint.numbers())
         })

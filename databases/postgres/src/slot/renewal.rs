@@ -106,7 +106,13 @@ async fn is_empty(
     );
     match db.query_one(&sql).await {
         Ok([exists]) => Ok(exists == "f"),
-        Err(Error::Server { .. }) => Ok(false),
+        Err(error @ Error::Server { .. }) => {
+            warn_once(&format!(
+                "cannot tell whether column {:?} of table {table} is empty: {error}",
+                column.name
+            ));
+            Ok(false)
+        }
         Err(error) => Err(error),
     }
 }
@@ -128,7 +134,7 @@ impl Renewals {
         slot: &SlotName,
         publication: &mut Publication,
     ) -> Result<(), Error> {
-        let catalog = Vec::from_iter(publication.tables.values().map(Fingerprint::of_all));
+        let catalog = Vec::from_iter(publication.tables.values().map(Fingerprint::from_table));
         if catalog != self.catalog {
             *self = Self { catalog, checks: 0 };
         }

@@ -6,7 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::access::{Access, Subject};
-use super::chosen::{ChosenColumn, ChosenTable, FormerName, Hidden, find_chosen};
+use super::chosen::{ChosenColumn, ChosenTable, FirstNumbers, FormerName, find_chosen};
+use super::difference::Difference;
+use super::lists::RecordedList;
 use super::state::{Publication, SlotName};
 use crate::catalog::choice::Columns;
 use crate::catalog::name::{Name, PUBLIC};
@@ -27,7 +29,7 @@ pub(super) struct Grant<'a> {
 pub(super) struct Rights {
     slot: SlotName,
     chosen: Vec<ChosenTable>,
-    hidden: Hidden,
+    first_numbers: FirstNumbers,
     members: BTreeMap<u32, Name>,
     /// The tables that have had changes, with their names in the stream.
     tables: BTreeMap<u32, Name>,
@@ -38,7 +40,7 @@ pub(super) struct Rights {
     /// Each name under which a table was installed, with the table's oid.
     installed_names: Vec<(u32, Name)>,
     /// The record's lists of columns, by the oids of their tables.
-    lists: BTreeMap<u32, BTreeSet<u16>>,
+    lists: BTreeMap<u32, RecordedList>,
 }
 
 impl Rights {
@@ -47,14 +49,14 @@ impl Rights {
         db: &mut Connection,
         plan: &Plan,
         former_names: &[FormerName],
-        hidden: Hidden,
+        first_numbers: FirstNumbers,
         publication: &Publication,
         slot: &SlotName,
     ) -> Result<Self, Error> {
         let rights = Self {
             slot: slot.clone(),
             chosen: find_chosen(db, plan, former_names, publication, slot).await?,
-            hidden,
+            first_numbers,
             members: names_in(publication),
             tables: BTreeMap::new(),
             current: BTreeMap::new(),
@@ -82,7 +84,7 @@ impl Rights {
     fn check_shown(&self, access: &Access, table: &Subject<'_>) -> Result<(), Error> {
         access.check_lists(table)?;
         if let Some(chosen) = self.chosen(table.oid, table.name) {
-            chosen.require_still_hidden(table.oid, access, &self.hidden)?;
+            chosen.require_same_columns(table.oid, access, &self.first_numbers)?;
         }
         match self.lists.get(&table.oid) {
             Some(list) => access.require_listed(table, list, &self.slot),
@@ -254,9 +256,24 @@ fn names_in(publication: &Publication) -> BTreeMap<u32, Name> {
         .collect()
 }
 
-fn lists_in(publication: &Publication) -> BTreeMap<u32, BTreeSet<u16>> {
-    let lists = publication.record().map(|record| record.lists.clone());
-    lists.unwrap_or_default()
+fn lists_in(publication: &Publication) -> BTreeMap<u32, RecordedList> {
+    let mut lists = BTreeMap::new();
+    for (oid, numbers) in publication
+        .record()
+        .into_iter()
+        .flat_map(|record| &record.lists)
+    {
+        let numbers = numbers.clone();
+        let is_renamed = publication.difference(*oid) == Some(Difference::Name);
+        lists.insert(
+            *oid,
+            RecordedList {
+                numbers,
+                is_renamed,
+            },
+        );
+    }
+    lists
 }
 
 fn installed_names(publication: &Publication) -> Vec<(u32, Name)> {

@@ -17,7 +17,7 @@ use postgres_protocol::message::frontend;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, sleep_until, timeout};
 
-use super::chosen::{FormerName, Hidden};
+use super::chosen::{FirstNumbers, FormerName};
 use super::decoder::{Decoder, Described};
 use super::event::SlotEvent;
 use super::load::{Load, Request};
@@ -54,7 +54,7 @@ pub(super) struct Options {
     pub(super) wants_prev: bool,
     pub(super) page_rows: usize,
     pub(super) former_names: Vec<FormerName>,
-    pub(super) hidden: Hidden,
+    pub(super) first_numbers: FirstNumbers,
     /// The table of the change that has stopped an earlier consumer.
     pub(super) stopped_at: Arc<Mutex<Option<Described>>>,
 }
@@ -113,8 +113,8 @@ impl Session {
         if let Some(process) = slot.process {
             return Err(in_use(&name, process));
         }
-        let (names, hidden) = (&options.former_names, options.hidden);
-        let mut rights = Rights::check(&mut db, &plan, names, hidden, publication, &name).await?;
+        let (names, numbers) = (&options.former_names, options.first_numbers);
+        let mut rights = Rights::check(&mut db, &plan, names, numbers, publication, &name).await?;
         let stopped_at = options.stopped_at.lock().clone();
         if let Some(table) = stopped_at.filter(|table| table.commit >= slot.confirmed) {
             // Each attempt would repeat the lines before that change which a load or its transaction keeps unconfirmed.
@@ -333,7 +333,10 @@ impl Session {
                 self.is_in_transaction = true;
                 self.wait_until_visible(begin.xid).await?;
             }
-            Message::Commit { end, .. } => self.end_transaction(end).await?,
+            Message::Commit { end, .. } => match self.refuse_page() {
+                Some(error) => return Ok(Some(error)),
+                None => self.end_transaction(end).await?,
+            },
             Message::Change(change) => {
                 let oid = change.oid;
                 if let Some(name) = self.decoder.ungranted(oid) {

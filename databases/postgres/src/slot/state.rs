@@ -107,7 +107,7 @@ impl ServerSlot {
 
 #[derive(Deserialize)]
 pub(super) struct Publication {
-    oid: u32,
+    pub(super) oid: u32,
     /// The transaction that has last changed its options or its owner.
     xmin: String,
     /// Whether it publishes every kind of change, and those of partitions as their parent's.

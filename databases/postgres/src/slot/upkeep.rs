@@ -94,13 +94,15 @@ async fn find_dropped(
             continue;
         }
         let name = Name::parse(table, PUBLIC)?;
-        // Amazon RDS grants replication through a role.
+        // A consumer's role may read the remaining tables, unlike that of a standby. Amazon RDS grants replication through a role.
         let sql = format!(
             "{PREAMBLE} SELECT string_agg(quote_ident(rolname), ', ') FROM pg_roles r
             WHERE rolcanlogin AND (rolreplication OR pg_has_role(r.oid, to_regrole('rds_replication'), 'MEMBER'))
                 AND NOT pg_has_role(r.oid, {}::regrole, 'USAGE') AND NOT pg_has_role(r.oid, 'pg_read_all_data', 'USAGE')
+                AND (SELECT bool_or(has_any_column_privilege(r.oid, prrelid, 'SELECT')) FROM pg_publication_rel WHERE prpubid = {}) IS NOT FALSE
                 AND NOT EXISTS(SELECT FROM pg_class WHERE relname = {} AND relnamespace = to_regnamespace({}))",
             escape_literal(&publication.owner),
+            publication.oid,
             escape_literal(&name.table),
             escape_literal(&escape_identifier(&name.schema))
         );
@@ -108,8 +110,8 @@ async fn find_dropped(
         if !roles.is_empty() {
             let reason = format!(
                 "it was dropped with its grants, and the slot may still have changes of it, which stop a consumer with the role {roles}. \
-                 If yours stops there, run `CREATE TABLE {0}(); GRANT SELECT ON {0} TO {roles}`, and drop that table once the consumer \
-                 has caught up. Those changes then show all columns: to hide some, create and grant only the others",
+                 Run the consumer. If it stops there, create that table again until the consumer has caught up, and grant it only the \
+                 columns that it may show. If no column was a secret, run `CREATE TABLE {0}(); GRANT SELECT ON {0} TO {roles}`",
                 name.sql()
             );
             let table = table.clone();

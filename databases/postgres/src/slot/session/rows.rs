@@ -72,6 +72,19 @@ impl Session {
         Ok(())
     }
 
+    /// Returns an error if the current transaction requests a page, and the consumer hides a listed column.
+    ///
+    /// A deployment widens the list before it replaces the consumer. If the old consumer did that load, its successor would pass its
+    /// checks with a copy that lacks the column.
+    pub(super) fn refuse_page(&self) -> Option<Error> {
+        let publication = self
+            .state
+            .publication
+            .as_ref()
+            .filter(|_| self.request.is_some())?;
+        outdated::find_unmet_list(publication, &self.name, &self.rights)
+    }
+
     /// Adds the page of a request to the transaction that ends at `end`.
     pub(super) async fn push_page(&mut self, request: Request, end: u64) -> Result<(), Error> {
         // Otherwise each new connection would repeat this page.
