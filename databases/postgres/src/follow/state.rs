@@ -1,12 +1,11 @@
 //! The published rows, and the follower's contact with its driver.
 
-use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
 use bytes::Bytes;
 use kvwatch::mirror::{Snapshot, View};
 use kvwatch::source::{Behind, Freshness, Sink, Source, Status, Update};
-use kvwatch::{Backoff, Bookmark, Builder, Change, Lineage, Publisher, Revision};
+use kvwatch::{Backoff, Bookmark, Builder, Change, Revision};
 use kvwatch_rows::schema::Schema;
 use tokio::sync::{oneshot, watch};
 
@@ -105,7 +104,8 @@ impl State {
         starting: oneshot::Sender<Result<(), Error>>,
     ) -> Result<(Self, Contact), Error> {
         let limits = engine.same_limits();
-        let publisher = start_hub(engine, 0)?;
+        // Each run counts its revisions from 0, so this hub has no start revision.
+        let (publisher, _) = engine.same_limits().spawn()?;
         let rows = SharedRows::new();
         let served = (0, publisher.hub().bookmark());
         let requested = watch::Sender::default();
@@ -171,7 +171,7 @@ impl State {
     fn restart(&mut self, mut rows: Snapshot) -> Result<(), Error> {
         // No mirror of the old hub can take a later revision for its own.
         let revision = self.rows.get().revision() + 1;
-        let publisher = start_hub(self.engine.same_limits(), revision)?;
+        let (publisher, _) = self.engine.same_limits().start_revision(revision).spawn()?;
         rows.apply(revision, &[] as &[Change]);
         self.publish(Update::Reset)?;
         self.rows.set(rows);
@@ -327,12 +327,4 @@ impl State {
         self.served
             .send_replace((request, Bookmark { epoch, revision }));
     }
-}
-
-fn start_hub(engine: Builder, revision: Revision) -> Result<Publisher, Error> {
-    // Revisions of another hub mean other states, whatever the caller has set.
-    let engine = engine
-        .epoch(RandomState::new().hash_one(()))
-        .continues(Lineage::default());
-    Ok(engine.start_revision(revision).spawn()?.0)
 }

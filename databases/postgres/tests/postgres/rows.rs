@@ -165,7 +165,9 @@ fn typed_watcher_gets_rows_changes_and_resumes() {
         Err(Error::NoSuchTable { .. })
     ));
 
-    let (_, later) = watched(&db.url(), &["t"]).spawn().unwrap();
+    let (later_hub, later) = watched(&db.url(), &["t"]).spawn().unwrap();
+    // Its revisions start over, so a server of etcd's API must refuse it.
+    assert!(!later_hub.has_start_revision());
     let mut items = later.watch_table_after::<Item>("t", bookmark).unwrap();
     assert_eq!(
         items.recv().unwrap(),
