@@ -216,6 +216,8 @@ impl WatchOptions {
     ///
     /// An empty queue can exceed the limit in two ways. It accepts one transaction of any size. It also accepts
     /// events that share their allocation with other events, and can then keep up to twice this amount in memory.
+    /// If a transaction has more matching events than the queue's [`capacity`](Self::capacity), the watcher may keep
+    /// that whole transaction in memory until it has received them. It shares that memory with other watchers.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, WatchOptions};

@@ -171,10 +171,14 @@ fn bounded_small_part_keeps_no_whole_transaction() {
         .unwrap();
     publisher.flush(HANG).unwrap();
     let whole = hub.stats().history.bytes;
+    // A watcher that gets no copy must leave the budget to the others.
+    let mut of_everything = hub.watch_with(Selector::all(), options.clone()).unwrap();
+    of_everything.try_recv().unwrap();
     let mut crowd = [live, [watch(), watch()]];
     for watcher in crowd.as_flattened_mut() {
         watcher.try_recv().unwrap();
     }
+    drop(of_everything);
     // This removes the transaction from the history.
     publisher.publish(Change::put("other", "")).unwrap();
     publisher.flush(HANG).unwrap();

@@ -62,12 +62,8 @@ impl Selections {
         } else {
             table.known.insert(run.picks.clone(), Weak::new());
         }
-        if !is_free {
-            table.charged = table.charged.saturating_add(run.len());
-        }
-        let is_affordable = is_free || table.charged <= run.records.len();
         drop(table);
-        if !is_affordable || !run.is_sparse(max_bytes) {
+        if !run.is_sparse(max_bytes) || !(is_free || self.charge(&run)) {
             return run;
         }
         // Races with other readers of the same records. Each thread may make a copy, and later readers get the last one.
@@ -75,6 +71,13 @@ impl Selections {
         let records = Arc::downgrade(&copy.records);
         self.0.lock().known.insert(run.picks.clone(), records);
         copy
+    }
+
+    /// Charges a copy of this run to the budget. Returns whether the budget covers it.
+    fn charge(&self, run: &Run) -> bool {
+        let mut table = self.0.lock();
+        table.charged = table.charged.saturating_add(run.len());
+        table.charged <= run.records.len()
     }
 }
 
