@@ -128,7 +128,7 @@ impl<H: Host> WatchStream<H> {
     /// A client resumes at the revision of its confirmation. If that were 0, it would ask for "from now on" again, and
     /// miss the events in between.
     fn create_at_first_revision(&mut self, mut request: WatchCreateRequest) {
-        tracing::warn!("a watch waits for the hub's first revision: start a new store at 1");
+        tracing::warn!("a watch waits for the hub's first revision: commit once before you serve");
         request.start_revision = 1;
         // If the hub ends first, the creation of the watch reports that.
         let reached = self.history.hub.wait_for_async(1);
