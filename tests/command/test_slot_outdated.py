@@ -249,11 +249,22 @@ class ListTest(OutdatedTest):
         tail = self.tail(self.url, "--slot=mail", CHOICE)
         self.execute("INSERT INTO events VALUES(11)")
         self.list_columns(f"{CHOICE},ssn", "--load=events")
-        tail.says("a load waits")
+        tail.says("its load waits")
         tail.terminate()
         self.assertEqual(summary(map(json.loads, tail.lines.queue))[:2], ["start", "put events/11"])
         self.assertEqual(self.drain(CHOICE, status=1), [])
         self.assertEqual([line["row"]["ssn"] for line in self.drain(f"{CHOICE},ssn") if "row" in line], ["secret"] * 11)
+
+    def test_load_waits_after_a_cleared_list(self):
+        self.reload(CHOICE)
+        self.list_columns("--columns=events=*", "--load=events")
+        self.assertEqual(self.drain(CHOICE, status=1), [])
+        self.assertIn("secret", str(self.drain()))
+
+    def test_unmet_list_delays_no_other_load(self):
+        self.reload(CHOICE)
+        self.load("notes")
+        self.assertEqual(summary(self.drain("--columns=events=id", status=1))[-1], "ready")
 
     def test_printed_list_suits_a_renamed_table(self):
         self.reload(CHOICE)

@@ -100,7 +100,7 @@ impl Access {
                 table: table.to_string(),
                 reason: format!(
                     "it was dropped with its grants, and the slot still has changes of it: consume those as its owner, or \
-                     create it again and grant it to {}",
+                     create it again, and grant {} only the columns that it may show",
                     self.role
                 ),
             });

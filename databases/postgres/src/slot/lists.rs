@@ -56,7 +56,10 @@ impl Shown<'_> {
         let (cause, remedy) = if names.contains(&column) {
             ("would show", "hide it")
         } else {
-            ("hides", "show it, and then load the table")
+            (
+                "hides",
+                "show it. Rows that were delivered without it need a load",
+            )
         };
         let names = if self.is_all { "*" } else { &names.join(",") };
         let list = quote(format!("{}={names}", with_schema(table)));

@@ -34,22 +34,23 @@ pub(super) fn find(
     publication.members.iter().filter_map(advise).collect()
 }
 
-/// Finds a table with a recorded list, of which the consumer shows other columns.
-pub(super) fn find_unmet_list(
+/// Returns an error if `install --columns` has named a table's columns, and the consumer shows other ones.
+pub(super) fn refuse_load(
     publication: &Publication,
+    member: &Member,
     slot: &SlotName,
     rights: &Rights,
 ) -> Option<Error> {
     let record = publication.record()?;
-    publication.members.iter().find_map(|member| {
-        record.lists.get(&member.oid)?;
-        let table = publication.tables.get(&member.oid)?;
-        let chosen = rights.columns(member.oid, &member.name());
-        let advice = compare_shown(record, member, table, chosen, slot)?;
-        Some(Error::Table {
-            table: member.name().to_string(),
-            reason: format!("a load waits, because {advice}"),
-        })
+    if !record.lists.contains_key(&member.oid) && !record.cleared.contains(&member.oid) {
+        return None;
+    }
+    let table = publication.tables.get(&member.oid)?;
+    let chosen = rights.columns(member.oid, &member.name());
+    let advice = compare_shown(record, member, table, chosen, slot)?;
+    Some(Error::Table {
+        table: member.name().to_string(),
+        reason: format!("its load waits, because {advice}"),
     })
 }
 

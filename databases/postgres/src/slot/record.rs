@@ -79,6 +79,9 @@ pub(super) struct Record {
     /// The numbers of the columns that the consumer shows, by the table's oid. Without a list, it shows all.
     #[serde(default)]
     pub(super) lists: BTreeMap<u32, BTreeSet<u16>>,
+    /// The oids of the tables whose lists were ever cleared, as when the consumer stops hiding columns.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) cleared: BTreeSet<u32>,
     /// Stands in for a missing fingerprint, by the table's membership. A record of 162b1c42 has neither.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     structures: BTreeMap<u32, Structure>,
@@ -255,10 +258,12 @@ impl Record {
             let fingerprint = Fingerprint::new(table, list, origin);
             self.fingerprints.insert(table.membership, fingerprint);
         }
-        match list {
-            Some(list) => self.lists.insert(oid, list.clone()),
-            None => self.lists.remove(&oid),
-        };
+        if let Some(list) = list {
+            self.lists.insert(oid, list.clone());
+        } else {
+            self.lists.remove(&oid);
+            self.cleared.insert(oid);
+        }
     }
 
     /// Whether a list needs no load, because it only names the columns that the consumer of an earlier release has shown.

@@ -72,17 +72,20 @@ impl Session {
         Ok(())
     }
 
-    /// Returns an error if the current transaction requests a page, and the consumer hides a listed column.
+    /// Returns an error if the current transaction requests a page, and the consumer hides a listed column of a table in that load.
     ///
     /// A deployment widens the list before it replaces the consumer. If the old consumer did that load, its successor would pass its
     /// checks with a copy that lacks the column.
     pub(super) fn refuse_page(&self) -> Option<Error> {
-        let publication = self
-            .state
-            .publication
-            .as_ref()
-            .filter(|_| self.request.is_some())?;
-        outdated::find_unmet_list(publication, &self.name, &self.rights)
+        let cursor = match self.request.as_ref()? {
+            Request::First => &Cursor::default(),
+            Request::Next(cursor) => cursor,
+        };
+        let publication = self.state.publication.as_ref()?;
+        let members = publication.members.iter();
+        members
+            .filter(|member| cursor.awaits(member.oid))
+            .find_map(|member| outdated::refuse_load(publication, member, &self.name, &self.rights))
     }
 
     /// Adds the page of a request to the transaction that ends at `end`.
