@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use super::edit::{Edit, with_conditions};
-use super::surprises::Leak;
+use super::error::Leak;
 use super::tables::Planner;
 use crate::args;
 use crate::rules::policy::Rule;

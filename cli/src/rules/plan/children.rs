@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::edit::{Edit, rewrite};
-use super::surprises::Leak;
+use super::error::Leak;
 use super::tables::Planner;
 use crate::args::Operand;
 

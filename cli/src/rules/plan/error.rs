@@ -10,6 +10,20 @@ pub(crate) struct PlanError {
     cause: Cause,
 }
 
+/// Flags that fit the schema, but would expose data. It stops the start, so it names a way to give that access on purpose.
+pub(crate) struct Leak {
+    pub(crate) message: String,
+    /// The lines that follow the message.
+    pub(crate) edits: Vec<String>,
+}
+
+impl Leak {
+    pub(super) fn new(label: impl Display, text: impl Display, edits: Vec<String>) -> Self {
+        let message = format!("{label}: {text}");
+        Self { message, edits }
+    }
+}
+
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Cause {
     #[error("table `{0}` has no column `{1}`: choose among {2}")]

@@ -3,7 +3,7 @@
 use kvwatch_rows::schema::{Column, ForeignKey, Kind};
 
 use super::edit::with_conditions;
-use super::surprises::Leak;
+use super::error::Leak;
 use super::tables::Planner;
 use crate::args::RuleFlag;
 use crate::rules::policy::{Claim, Rule};

@@ -1,32 +1,17 @@
 //! Rules that work, but show more or less than their author probably meant.
-//!
-//! A *leak* stops the start, so each one names a way to write the same access on purpose.
 
 use std::collections::BTreeSet;
-use std::fmt::Display;
 
 use super::children::Children;
+use super::error::Leak;
 use super::tables::Planner;
-use crate::args::{KeyColumns, Label};
+use crate::args::KeyColumns;
 
 /// What the flags get wrong, although they fit the schema.
 #[derive(Default)]
 pub(crate) struct Findings {
     pub(crate) warnings: BTreeSet<String>,
     pub(crate) leaks: Vec<Leak>,
-}
-
-pub(crate) struct Leak {
-    pub(crate) message: String,
-    /// The lines that follow the message.
-    pub(crate) edits: Vec<String>,
-}
-
-impl Leak {
-    pub(super) fn new(label: &Label, text: impl Display, edits: Vec<String>) -> Self {
-        let message = format!("{label}: {text}");
-        Self { message, edits }
-    }
 }
 
 impl Findings {
