@@ -118,7 +118,8 @@ class DroppedTableTest(CommandTest):
         server = self.serve(self.file, "--table", "users")
         self.migrate(DROP)
         server.says("`users` was dropped or renamed")
-        self.assertIn("users/1", self.kvwatch("tail", server.url, "--once"))
+        tail = self.tail(server.url, "--state")
+        self.assertEqual([tail.json("type", "key") for _ in range(2)], [("reset", None), ("state", "users/1")])
 
     def test_it_returns_with_its_chosen_columns(self):
         flags = ["--state", "--position", self.directory / "position"]

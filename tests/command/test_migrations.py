@@ -1,6 +1,5 @@
 """The commands beside SQLite migrations that change what a table or a column means."""
 
-import re
 
 import httpx
 from processes import KVWATCH, LIMIT, eventually
@@ -62,7 +61,9 @@ class MigrationTest(UsersTest):
         self.set("a", 1)
         while tail.json("key") != ("settings/a",):
             pass
-        eventually(lambda: re.search("(?s)settings/a.*todos/1", self.kvwatch("tail", server.url, "--once")))
+        relayed, keys = self.tail(server.url, "--state"), set()
+        while not keys >= {"settings/a", "todos/1"}:
+            keys.update(relayed.json("key"))
 
     def test_a_resumed_state_outlasts_a_dropped_table(self):
         self.kvwatch("install", self.file, "--table", "settings")
