@@ -333,10 +333,7 @@ impl Session {
                 self.is_in_transaction = true;
                 self.wait_until_visible(begin.xid).await?;
             }
-            Message::Commit { end, .. } => match self.refuse_page() {
-                Some(error) => return Ok(Some(error)),
-                None => self.end_transaction(end).await?,
-            },
+            Message::Commit { end, .. } => return self.end_transaction(end).await,
             Message::Change(change) => {
                 let oid = change.oid;
                 if let Some(name) = self.decoder.ungranted(oid) {
@@ -377,7 +374,11 @@ impl Session {
         Ok(None)
     }
 
-    async fn end_transaction(&mut self, end: u64) -> Result<(), Error> {
+    /// Returns the reason if the transaction requests a page that this consumer must not read.
+    async fn end_transaction(&mut self, end: u64) -> Result<Option<Error>, Error> {
+        if let Some(error) = self.refuse_page() {
+            return Ok(Some(error));
+        }
         let ends_page = self.request.is_some();
         if let Some(request) = self.request.take() {
             self.push_page(request, end).await?;
@@ -396,7 +397,7 @@ impl Session {
         }
         self.is_in_transaction = false;
         self.pass(end);
-        Ok(())
+        Ok(None)
     }
 
     /// Notes a position of the stream, unless it is within a transaction.
