@@ -261,6 +261,11 @@ class ListTest(OutdatedTest):
         self.assertEqual(self.drain(CHOICE, status=1), [])
         self.assertIn("secret", str(self.drain()))
 
+    def test_load_waits_after_clearing_no_list(self):
+        self.list_columns("--columns=events=*", "--load=events")
+        self.assertEqual(self.drain(CHOICE, status=1), [])
+        self.assertIn("secret", str(self.drain()))
+
     def test_unmet_list_delays_no_other_load(self):
         self.reload(CHOICE)
         self.load("notes")

@@ -23,12 +23,11 @@ pub(super) fn find(plan: &Plan, tables: &[Table], replaced: &[Name], state: &Sta
     let mut lists = Lists::new();
     for (table, choice) in tables.iter().zip(&plan.tables) {
         let has_list = record.is_some_and(|record| record.lists.contains_key(&table.oid));
-        if !has_list || replaced.iter().any(|name| plan.qualify(name) == table.name) {
+        let is_chosen = choice.columns != Columns::All;
+        let is_replaced = replaced.iter().any(|name| plan.qualify(name) == table.name);
+        if is_replaced || (is_chosen && !has_list) {
             let numbers = table.columns.iter().map(|column| column.number);
-            lists.insert(
-                table.oid,
-                (choice.columns != Columns::All).then(|| numbers.collect()),
-            );
+            lists.insert(table.oid, is_chosen.then(|| numbers.collect()));
         }
     }
     lists

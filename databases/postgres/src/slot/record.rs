@@ -246,6 +246,10 @@ impl Record {
         list: Option<&BTreeSet<u16>>,
         table: Option<&Today>,
     ) {
+        if list.is_none() {
+            // Also without a list, because a consumer that still hides columns must not do the next load.
+            self.cleared.insert(oid);
+        }
         if self.lists.get(&oid) == list {
             return;
         }
@@ -262,7 +266,6 @@ impl Record {
             self.lists.insert(oid, list.clone());
         } else {
             self.lists.remove(&oid);
-            self.cleared.insert(oid);
         }
     }
 
