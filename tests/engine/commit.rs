@@ -32,7 +32,7 @@ const FAILURES: [fn(&mut Publisher); 2] = [
         _ = catch_unwind(AssertUnwindSafe(|| {
             publisher.commit([put("k")], never_runs)
         }))
-        .unwrap_err()
+        .unwrap_err();
     },
 ];
 

@@ -18,6 +18,7 @@ use crate::engine::numbering::Numbering;
 use crate::engine::scheduler::blocking::Awaited;
 use crate::engine::scheduler::publishing::{Published, PublisherState};
 use crate::error::{PublishError, PublishErrorKind};
+use crate::lagged::{LagReason, Lagged};
 use crate::options::Writer;
 use crate::registry::crowds::CrowdFilter;
 use crate::registry::key_hash::KeyHasher;
@@ -121,17 +122,6 @@ impl Sender {
             );
             self.close(EndReason::Unpublished);
         }
-    }
-
-    /// Ensures that only the end of the engine can refuse this chunk, and announces its commit to mirrors.
-    pub(crate) fn begin_commit(&mut self, chunk: &Chunk) -> Result<(), PublishErrorKind> {
-        if self.skips.is_in_doubt {
-            self.close_if_resumable();
-        }
-        let revision = self.reserve_for(chunk, WaitPolicy::Block)?;
-        self.note_numbering(Numbering::EngineForChanges);
-        self.engine.pipeline().revisions.mark_committing(revision);
-        Ok(())
     }
 
     /// Publishes one change.
@@ -342,17 +332,6 @@ impl Sender {
             .or_else(|| self.engine.pipeline().closing())
     }
 
-    /// The reason with which a shutdown ends the watchers.
-    pub(crate) fn shutdown_reason(&self) -> EndReason {
-        // `publish_one` saves the time to forget the unpublished revision that it takes.
-        let mut unpublished = self.skips.unpublished_in(self.last + 1..Revision::MAX);
-        if self.skips.is_in_doubt || unpublished.next().is_some() {
-            EndReason::Unpublished
-        } else {
-            EndReason::ShutDown
-        }
-    }
-
     /// Ends the engine after everything published. From now on every publish fails.
     pub(crate) fn close(&mut self, reason: EndReason) {
         self.room = Capacity::default();
@@ -503,6 +482,60 @@ impl Sender {
             Ok(true) => Poll::Ready(Ok(())),
             Ok(false) => Poll::Pending,
             Err(reason) => Poll::Ready(Err(reason)),
+        }
+    }
+}
+
+/// # Skipped revisions
+impl Sender {
+    /// Reports the revisions that the chunk skips at its start. Call it right before sending the chunk, because it also
+    /// removes the revisions up to the chunk's `last` from the unpublished ones.
+    #[inline]
+    fn report_skipped_by(&mut self, chunk: &Chunk, last: Revision) {
+        let first = chunk.revisions().next().unwrap_or(last);
+        if first > self.last + 1 {
+            self.report_skipped(first);
+        }
+        self.skips.forget_upto(last);
+    }
+
+    /// Reports the revisions between `self.last` and `first` as lost, if a commit may be among them.
+    #[inline(never)]
+    fn report_skipped(&mut self, first: Revision) {
+        if self.skips.may_hide_commit(self.last + 1..first) {
+            self.pass_over(self.gap_up_to(first - 1, false), true);
+        }
+    }
+
+    /// Advances past revisions that will never be published. Records them as a gap if `had_events` is set, which means
+    /// that they had or may have had events. If a commit may be missing before them, the gap is always recorded, and
+    /// extends back to `self.last + 1`. A gap concerns every watcher, so the dispatcher is woken at once instead of by
+    /// the next wanted event.
+    fn pass_over(&mut self, mut revisions: Lagged, had_events: bool) {
+        let skips_commit = self.skips.may_hide_commit(self.last + 1..revisions.first);
+        if skips_commit {
+            revisions.first = self.last + 1;
+        }
+        let last = revisions.last;
+        self.engine.pipeline().revisions.claim(last);
+        if had_events || skips_commit {
+            self.engine.pipeline().ingress.record_gap(revisions);
+            self.note_crowd(last, |crowds, _| !crowds.is_empty());
+        }
+        self.last = last;
+        self.skips.is_in_doubt = false;
+        self.engine.pipeline().revisions.mark_published(last);
+        self.skips.forget_upto(last);
+        self.engine.scheduler.wake_dispatcher();
+    }
+
+    /// Returns a gap from the next revision through `last`.
+    fn gap_up_to(&self, last: Revision, heals: bool) -> Lagged {
+        Lagged {
+            first: self.last + 1,
+            last,
+            reason: LagReason::Lost,
+            heals,
         }
     }
 }
