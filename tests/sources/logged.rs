@@ -6,7 +6,7 @@ use std::thread;
 
 use fastrand::Rng;
 use kvwatch::mirror::{Mirror, Snapshot, SnapshotRequest};
-use kvwatch::{Bookmark, Change, Hub, Revision, Selector};
+use kvwatch::{Bookmark, Change, EndReason, Hub, Revision, Selector};
 use kvwatch_log::{Appended, ChangeLog, CommitError, Entry, LogDatabase, Rows, RowsMut};
 use tempfile::TempDir;
 
@@ -97,6 +97,8 @@ pub(crate) struct Logged<B: Backend, const MODE: u8> {
     /// The epoch of a replicated log.
     epoch: Option<u64>,
     raft_log: Vec<Applied>,
+    /// Whether the last commit since the start has failed.
+    is_in_doubt: bool,
     rng: Rng,
 }
 
@@ -220,6 +222,7 @@ impl<B: Backend, const MODE: u8> Store for Logged<B, MODE> {
             is_raft,
             epoch,
             raft_log: Vec::new(),
+            is_in_doubt: false,
             rng,
         }
     }
@@ -235,6 +238,7 @@ impl<B: Backend, const MODE: u8> Store for Logged<B, MODE> {
         };
         let (log, hub) = ChangeLog::open(database, of_log).unwrap();
         self.running = Some((log, hub.clone(), options.clone()));
+        self.is_in_doubt = false;
         hub
     }
 
@@ -247,6 +251,7 @@ impl<B: Backend, const MODE: u8> Store for Logged<B, MODE> {
     }
 
     fn commit(&mut self, changes: &[Change], is_durable: bool) {
+        self.is_in_doubt = false;
         if !is_durable && self.synced.is_none() && self.rng.u8(..3) == 0 {
             self.synced = Some(files::crash_image(self.directory.path()));
         }
@@ -267,6 +272,7 @@ impl<B: Backend, const MODE: u8> Store for Logged<B, MODE> {
     }
 
     fn burst(&mut self, transactions: &[Vec<Change>]) -> Vec<Revision> {
+        self.is_in_doubt = false;
         if self.is_raft {
             let indexes = self.apply_new(transactions);
             self.settle();
@@ -297,6 +303,15 @@ impl<B: Backend, const MODE: u8> Store for Logged<B, MODE> {
             Err(failure)
         });
         failed.unwrap_err();
+        self.is_in_doubt = true;
+    }
+
+    fn shutdown_reason(&self) -> EndReason {
+        if self.is_in_doubt {
+            EndReason::Unpublished
+        } else {
+            EndReason::ShutDown
+        }
     }
 
     fn revision(&mut self) -> Revision {
