@@ -388,9 +388,11 @@ class RulesTest(BrowserTest, teams.SqliteTeams):
         set mine=members
         grant mine.user_id=token.sub
         key projects=
-        grant projects if tag=open
-        grant projects.id=mine.project_id
-        grant tasks.project_id=projects.id
+        set seen=projects
+        grant seen if tag=open
+        grant seen.id=mine.project_id
+        grant projects.id=seen.id
+        grant tasks.project_id=seen.id
         grant notes.org=token.org
     """
 
