@@ -9,7 +9,7 @@ use std::path::Path;
 use fastrand::Rng;
 use fjall::PersistMode;
 use kvwatch::mirror::{Mirror, Snapshot, SnapshotRequest};
-use kvwatch::{Bookmark, Change, Hub, PrevValue, Revision, Selector};
+use kvwatch::{Bookmark, Change, EndReason, Hub, PrevValue, Revision, Selector};
 use kvwatch_log::{CommitError, Entry};
 use tempfile::TempDir;
 
@@ -24,6 +24,8 @@ pub(crate) struct Fjall {
     running: Option<(WatchedFjall, Hub)>,
     directory: TempDir,
     backup: Option<TempDir>,
+    /// Whether the last commit failed.
+    is_in_doubt: bool,
     rng: Rng,
 }
 
@@ -52,12 +54,14 @@ impl Store for Fjall {
             running: None,
             directory: files::directory(),
             backup: None,
+            is_in_doubt: false,
             rng,
         }
     }
 
     fn start(&mut self, _: usize, options: &Options, _: &[Bookmark]) -> Hub {
         let opened = WatchedFjall::open(self.directory.path(), options.log());
+        self.is_in_doubt = false;
         self.running.insert(opened.unwrap()).1.clone()
     }
 
@@ -75,6 +79,7 @@ impl Store for Fjall {
             PersistMode::Buffer
         };
         self.database().commit(changes, mode).unwrap();
+        self.is_in_doubt = false;
     }
 
     fn fail(&mut self) {
@@ -83,6 +88,15 @@ impl Store for Fjall {
         record.push(b"t/k0", None, PrevValue::Unavailable).unwrap();
         let failure = CommitError::Database(fjall::Error::Poisoned);
         log.commit(record, |_| Err(failure)).unwrap_err();
+        self.is_in_doubt = true;
+    }
+
+    fn shutdown_reason(&self) -> EndReason {
+        if self.is_in_doubt {
+            EndReason::Unpublished
+        } else {
+            EndReason::ShutDown
+        }
     }
 
     fn revision(&mut self) -> Revision {
@@ -113,8 +127,8 @@ impl Store for Fjall {
     }
 
     fn settle(&mut self) {
-        if let Some((database, _)) = &self.running {
-            database.commit(&[], PersistMode::SyncAll).unwrap();
+        if self.running.is_some() {
+            Store::commit(self, &[], true);
         }
     }
 
