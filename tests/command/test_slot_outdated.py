@@ -266,6 +266,11 @@ class ListTest(OutdatedTest):
         self.assertEqual(self.drain(CHOICE, status=1), [])
         self.assertIn("secret", str(self.drain()))
 
+    def test_only_the_owner_clears_no_list(self):
+        self.assertIn("as role postgres", self.list_columns("--columns=events=*", url=self.reader, status=1))
+        self.list_columns("--columns=events=*")
+        self.list_columns("--columns=events=*", url=self.reader)
+
     def test_unmet_list_delays_no_other_load(self):
         self.reload(CHOICE)
         self.load("notes")

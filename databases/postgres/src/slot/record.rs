@@ -239,6 +239,11 @@ impl Record {
         self.loaded.insert(table.membership, table.key.clone());
     }
 
+    /// Whether [`set_list`](Self::set_list) has recorded this.
+    pub(super) fn has_list(&self, oid: u32, list: Option<&BTreeSet<u16>>) -> bool {
+        self.lists.get(&oid) == list && (list.is_some() || self.cleared.contains(&oid))
+    }
+
     /// Sets or clears the list of the table with this oid. A loaded `table` then needs a load, unless this is its first list since an upgrade.
     pub(super) fn set_list(
         &mut self,
