@@ -103,7 +103,8 @@ pub(super) fn speed(rows: &[Row], machine: &str) -> String {
         .map(|(name, what)| format!("- *{name}* is {what}.\n"))
         .collect();
     format!(
-        "{table}\n`make bench` measures these medians in three runs, on {hardware} A row is a tie unless all runs agree.\n\n\
+        "{table}\n`make bench` measures these medians in three runs, on {hardware} A row is a tie unless all runs agree. \
+         The apply loop's figures are per chunk of entries, as means over eight shapes.\n\n\
          {definitions}\n\
          If all cores are busy, kvwatch's p99 latency can reach milliseconds where a channel's stays at microseconds.\n\
          Two busy tokio workers accept only about 10,000 wakes per second from other threads. More wakes queue up, which causes the long latency on a busy runtime. \

@@ -19,15 +19,16 @@ or a loss only if all runs agree. A ratio compares the same rounds, so on a nois
 ";
 
 /// The headlines of the README's rows.
-pub(super) const IN_README: [&str; 8] = [
-    "throughput to 100,000 waiting tasks, one per key",
+pub(super) const IN_README: [&str; 9] = [
+    "a Raft node's apply loop: its own time",
+    "a Raft node's apply loop: delivery, p50",
+    "that loop with the dispatcher as a task: its own time",
+    "that loop with the dispatcher as a task: delivery, p50",
+    "CPU time of a publish to 10,000 tasks",
     "throughput to 1,000 tasks that watch one key",
+    "throughput to 100,000 waiting tasks, one per key",
     "throughput to one thread",
-    "latency from task to task on an idle runtime, p50",
     "latency of 20,000 wakes/s from a thread to a busy runtime, p50",
-    "that latency with the watchers on their own runtime, p50",
-    "cost of a publish that wakes 100 tasks",
-    "cost of that publish with `inline_dispatch(false)`",
 ];
 
 /// The table. `is_rival` tells the peers that compete from the bare channels.

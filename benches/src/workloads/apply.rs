@@ -21,6 +21,16 @@ const SHAPES: [(usize, usize, usize); 8] = [
 /// Each reading, with the goal for its mean if the dispatcher is a task.
 const READINGS: [(&str, f64); 3] = [("p50", 1.1), ("the loop's time", 1.75), ("CPU time", 1.0)];
 
+/// The names in the summary, for the means of the first two readings.
+const DEFAULT_HEADLINES: [&str; 2] = [
+    "a Raft node's apply loop: delivery, p50",
+    "a Raft node's apply loop: its own time",
+];
+const TASK_HEADLINES: [&str; 2] = [
+    "that loop with the dispatcher as a task: delivery, p50",
+    "that loop with the dispatcher as a task: its own time",
+];
+
 pub(super) fn groups(scale: Scale) -> Vec<Group> {
     let shapes = SHAPES.map(|(keys, watchers_per_key, entries)| Shape {
         keys,
@@ -37,7 +47,10 @@ pub(super) fn groups(scale: Scale) -> Vec<Group> {
     let names = ["geometric mean".to_owned()].into_iter().chain(names);
     let mut group = Group::new("Apply", &job, &[OURS, OURS_AS_TASK, ROUTER, DIRECT]);
     for (shape, name) in names.enumerate() {
-        for (ours, setup) in [(OURS, "default"), (OURS_AS_TASK, "task")] {
+        for (ours, setup, headlines) in [
+            (OURS, "default", DEFAULT_HEADLINES),
+            (OURS_AS_TASK, "task", TASK_HEADLINES),
+        ] {
             for (nth, (reading, goal)) in READINGS.into_iter().enumerate() {
                 let row = RowSpec::new(
                     format!("{name}, {setup}, {reading}"),
@@ -46,7 +59,8 @@ pub(super) fn groups(scale: Scale) -> Vec<Group> {
                 );
                 let mut row = row
                     .reading(shape * READINGS.len() + nth)
-                    .beside([ROUTER, DIRECT]);
+                    .beside([ROUTER, DIRECT])
+                    .headline(headlines.get(nth).copied().filter(|_| shape == 0));
                 if shape == 0 && ours == OURS_AS_TASK {
                     row = row.at_most(goal, &[ROUTER]);
                 }

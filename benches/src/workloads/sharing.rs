@@ -87,8 +87,12 @@ fn crowd(scale: Scale, tasks: u64, is_from_task: bool) -> Group {
     });
     let publisher = if is_from_task { "task" } else { "thread" };
     let name = format!("a {publisher} publishes to {},000 tasks", tasks / 1_000);
-    let cost = delay(format!("{name}: its CPU time, p50"), 2);
-    let last = delay(format!("{name}: until the last has the event, p50"), 1);
+    let mut cost = delay(format!("{name}: its CPU time, p50"), 2);
+    let mut last = delay(format!("{name}: until the last has the event, p50"), 1);
+    if tasks == 10_000 && !is_from_task {
+        cost = cost.headline("CPU time of a publish to 10,000 tasks");
+        last = last.headline("until the last of 10,000 tasks has the event, p50");
+    }
     compare(&job, &ROUTERS, [cost, last])
 }
 
