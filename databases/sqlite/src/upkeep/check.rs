@@ -9,6 +9,20 @@
 //! | a rename and its reversal | the SQL of the delete trigger, whose backticks no rename writes |
 //! | a trigger that is dropped and created again | SQLite's count of statements, and then the trigger's place in `sqlite_master` |
 //!
+//! The count is [`Catalog::other_statements`]: each `DROP`, `ALTER` and `VACUUM` since the last check, and each `CREATE` that
+//! left no new object. A dropped table also makes one `CREATE TABLE` count, because the pair looks like a rename. If a
+//! migration leaves the watched tables and their triggers alone, the count decides:
+//!
+//! | count | repair | rows since the last check |
+//! | --- | --- | --- |
+//! | at most 1, as for one `VACUUM` | no | arrive |
+//! | 2, and an object that the last check saw was dropped or altered | no | arrive |
+//! | any other count below 10, as for two `VACUUM`s, or two `ALTER`s of a new table | yes | arrive |
+//! | 10 or more | yes | arrive, but all tables are in doubt if a `VACUUM` has run since the last `install` or start |
+//!
+//! Ten statements can recreate a trigger and restore the order of triggers. Only their place before the table `kvwatch_due`
+//! then proves their origin, and `VACUUM` destroys that proof.
+//!
 //! Triggers of earlier releases have no backticks. Until the next start, their table is in doubt whenever the count
 //! leaves the question open.
 //!
@@ -154,6 +168,7 @@ fn widened(
     }
     // The table stays in doubt if its triggers would differ even without the new columns. Causes are a rename, a dropped column
     // or a unique index, and can be a new column that is called `rowid`, `_rowid_` or `oid`, or that cascades into its own table.
+    // The old triggers take a new column `_rowid_` for the rowid, so a doubtful backlog may confuse one row with another.
     let outdated = outdated_among(connection, definitions, settings, &found, compare)?;
     widened.retain(|table| !choices::contains(&outdated, table));
     Ok(widened)

@@ -36,6 +36,10 @@ pub(crate) fn install(connection: &Connection, settings: &Settings) -> Result<()
 }
 
 /// Ends a suspension without a gap. The triggers must have been sound before it, and nobody may have committed since.
+///
+/// Without proof of that, a migration ends with a gap even if it has only read. There is no proof if the file was replaced or
+/// restored, or got another owner or mode, if the WAL is above 1 GiB, or if the file system's times are coarser than 50 ms.
+/// The proof may also fail if a reader blocks the checkpoint before the migration for over a second, or after a large rollback.
 pub(crate) fn resume_untouched(connection: &Connection) -> Result<(), Error> {
     let doing = "install the triggers again";
     let doubts = DoubtfulRanges::load(connection).doing(doing)?;
@@ -52,6 +56,8 @@ fn replace_objects(
     let install = || {
         drop_triggers(connection)?;
         retention::store(connection, settings.retention)?;
+        // If a migration has run `VACUUM`, a renamed table without rows is recorded as dropped, and any table with a changed
+        // definition counts as new. If such a table has rows, a dropped table stays missing.
         dropped::prune(connection, settings)?;
         let dropped = dropped::except(connection, &[])?;
         connection.execute("DELETE FROM kvwatch_tables", [])?;
@@ -76,6 +82,7 @@ fn replace_objects(
                 }
             };
             let chosen = choice.columns.as_ref().map(|it| json!(it).to_string());
+            // After a rename from `todos` to `Todos`, keys keep the old spelling until `install --table Todos`.
             let insert = "INSERT INTO kvwatch_tables VALUES(?1, ?2, ?3)";
             connection.execute(insert, params![choice.table, shape, chosen])?;
         }
@@ -93,6 +100,8 @@ fn replace_objects(
         for (_, sql) in objects {
             connection.execute_batch(&sql)?;
         }
+        // `DELETE FROM kvwatch_log` removes the padding. If `ANALYZE` runs before the log has grown again, each trim scans the
+        // whole log until the next `install` or start.
         state::pad(connection)?;
         declare_types(connection)?;
         Catalog::read(connection)?.store(connection)

@@ -1,4 +1,19 @@
 //! The triggers and spare tables that a database should have, and those that it has.
+//!
+//! The triggers change what a few unusual statements of the application do:
+//!
+//! - `INSERT OR IGNORE` can fail for a row that it would skip, because SQLite checks `STRICT` types and computes index expressions
+//!   first. With a unique index on `json_extract(data, '$.id')`, a row that violates `NOT NULL` and has invalid JSON is an error.
+//! - `INSERT ... SELECT` reads all source rows before it writes. If `REPLACE INTO parents SELECT ... FROM children` deletes
+//!   children through `ON DELETE CASCADE`, it still processes them. Without triggers, the `SELECT` skips them.
+//! - `DROP COLUMN` fails for any column but the last 900 of a table.
+//! - With FTS5, `changes()` may differ after a later statement such as `COMMIT`, because FTS5 writes its index at another time.
+//! - `last_insert_rowid()` can differ after `VACUUM`, and after an insert that a foreign key refuses.
+//! - If `ANALYZE` ran while a table had one row, each write may scan its partial unique indexes on expressions, until the next
+//!   `ANALYZE`. This affects SQLite 3.13 and 3.46, among others.
+//! - If a delete, or an update of a unique column, cascades to a trigger that calls `RAISE(FAIL)`, SQLite keeps the change but
+//!   skips our trigger. Watchers get a lag in its place. With such a schema, they also get a lag if `UPDATE OR IGNORE` skips a
+//!   change of a unique column, because the log cannot tell the two cases apart.
 
 use std::collections::BTreeSet;
 
