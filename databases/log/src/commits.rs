@@ -250,6 +250,14 @@ impl<D: LogDatabase> Core<D> {
     }
 
     /// Notes that one of the log's own writes has failed. Its sync may have lost the commits that wait for theirs.
+    ///
+    /// In two cases, the log does not stop at once, and watchers keep receiving. A failed `ack` then only returns its
+    /// error, and a failed trim logs a warning:
+    ///
+    /// - The log is replicated, and this process has neither committed nor synced since it opened the log, for example
+    ///   because it may only read. The log stops at the first commit or sync.
+    /// - The log is not replicated, and `ChangeLog::sync` was never called. The log stops at the first such call. Until then,
+    ///   the next successful `commit` or `ack` delivers the waiting commits, and relies on the database to fail if they are lost.
     pub(crate) fn note_failed_write(&self) {
         // Dropped after the lock, which it takes too.
         let _end = EndAfterFailure(self);

@@ -142,6 +142,8 @@ impl State {
     ///
     /// A tool that opens the log without the cluster's ID begins an epoch too. While that has no commits, each
     /// revision still means the same as in the cluster's.
+    /// The positions that were stored under it therefore move to `epoch`. After any commit, even of entry 0, a revision
+    /// could mean different entries on different nodes.
     fn rewind_to<E>(&mut self, epoch: u64, log: &mut dyn RowsMut<Error = E>) -> Result<(), E> {
         let Some(index) = self.epochs.iter().position(|end| end.epoch == epoch) else {
             return Ok(());

@@ -20,7 +20,7 @@ use crate::unsynced::Unsynced;
 const WAITING_BYTES: usize = 4 << 20;
 
 /// The engine compares each watcher with each unknown key or range of a transaction. Above this number, watchers
-/// ask the log instead.
+/// ask the log instead. A watcher that asks after a trim has removed the record gets a lag, whichever keys it watches.
 const MAX_LOST_KEYS: usize = 1_000;
 
 /// A record, with its body in parts.

@@ -1,4 +1,7 @@
 //! The conversion of PostgreSQL's text into keys and values, for both the read and the stream.
+//!
+//! The text of a type such as `regclass` is the name of another object. Renaming that object changes no row, so it causes
+//! no event, and consumers keep the old name.
 
 use std::collections::HashMap;
 

@@ -203,6 +203,9 @@ impl Reader {
 
     /// Whether etcd was compacted at the first revision of the watch, or just before. It takes such a watch,
     /// and old versions lack the deletes of that revision.
+    ///
+    /// If etcd before 3.4.36 or 3.5.18 is compacted at 100, the proxy therefore cancels a watch from 100 as compacted, and
+    /// names 101 as the oldest revision.
     async fn is_start_compacted(&self) -> Result<bool, Status> {
         let start = self.request.start_revision;
         let (upstream, token) = (&self.upstream, &self.token);

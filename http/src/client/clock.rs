@@ -9,7 +9,8 @@ use kvwatch::source::Freshness;
 
 use crate::protocol::Proof;
 
-/// The two clocks may drift apart by one part in this many.
+/// The two clocks may drift apart by one part in this many. That error adds to the age as a stream gets older, so the
+/// client resumes with a new request once it is too large. The JavaScript module does the same.
 const DRIFT: u32 = 5_000;
 /// The error of an age may reach this fraction of its bound, or [`SMALL_ERROR`].
 const TOLERANCE: u32 = 10;

@@ -39,6 +39,7 @@ pub(crate) struct Window {
     /// A hash of the granted spans for which the start was chosen. Under another grant, it could admit any number of rows.
     grant: [u8; 8],
     /// The window has at least this many rows. A resumed stream starts with 0, because a count would need a search.
+    /// After a reconnect or a `sync()`, the first insert below the start therefore usually reloads the window.
     min_rows: usize,
     /// The rows that the current transaction has sent because of this window.
     puts: usize,

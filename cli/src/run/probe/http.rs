@@ -56,7 +56,8 @@ fn spawn(listener: net::TcpListener, routes: Router) -> io::Result<()> {
         .map(drop)
 }
 
-/// Each start of the command copies the table of open files.
+/// Keeps at most about 380 clients connected, because each start of the command copies the table of open files. Further
+/// clients get one response, and are then disconnected.
 #[cfg(unix)]
 fn limit_clients(listener: Listener) -> Listener {
     const MOST_FILES: u64 = 512;

@@ -11,6 +11,9 @@
 //! | any other | no: its text may be the earlier one of another new label |
 //!
 //! A row with an untrusted text ends the round. The next slot trusts all labels again.
+//!
+//! A new label also ends the round if a composite or range type contains its enum, or if PostgreSQL renumbers the labels,
+//! as it does after about 20 new ones between the same two neighbours. The follower cannot rule out a rename in either case.
 
 use std::collections::{BTreeMap, BTreeSet};
 

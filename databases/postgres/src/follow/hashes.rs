@@ -5,6 +5,7 @@
 //! enters another.
 //!
 //! The hash is SHA-256 with a secret, so a writer can neither hide a change nor crowd a bucket.
+//! The secret appears only in the text of the follower's queries, so only a reader of those queries could hide a change.
 //!
 //! Queries take the secret and the digests from settings of their transaction. Up to PostgreSQL 15, `pg_stat_statements`
 //! has an entry for each text of a `DECLARE`, and ours would evict those of the application.

@@ -35,6 +35,9 @@ impl Default for Timeouts {
 
 /// A client's receive buffer hides its progress until a large part is free, so a blocked write alone does not show
 /// that it has stopped. Each byte that the socket takes therefore earns the client time to read it.
+///
+/// A slow client is still disconnected if its receive buffer is so large that it reads over a megabyte before the server
+/// can write again. Linux keeps only about 128 KiB of unsent data in a socket. Elsewhere, the send buffer adds to that amount.
 #[derive(Debug)]
 pub(super) struct Deadlines {
     timeouts: Timeouts,

@@ -32,7 +32,8 @@ pub(super) struct Revocations {
 struct List {
     issuer: Vec<u8>,
     serials: HashSet<Vec<u8>>,
-    /// Whether a client that it does not name is valid. Other lists can only revoke.
+    /// Whether a client that it does not name is valid. Other lists can only revoke: a delta list, or one that is
+    /// limited to CAs or to certain reasons.
     is_complete: bool,
     next_update: Option<ASN1Time>,
     signed: Vec<u8>,

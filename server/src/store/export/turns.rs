@@ -126,7 +126,8 @@ impl Turn {
         self.turns.may_spool.load(Relaxed)
     }
 
-    /// Makes all later snapshots wait for their clients.
+    /// Makes all later snapshots wait for their clients until the server restarts. Called after a write to a spool has
+    /// failed, as at a user's disk quota.
     pub(super) fn forbid_spools(&self) {
         self.turns.may_spool.store(false, Relaxed);
     }

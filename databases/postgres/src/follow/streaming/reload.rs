@@ -1,6 +1,7 @@
 //! Reading some tables again, while the stream brings the others to the snapshot of that read.
 //!
 //! Both go out as one difference, so no row overtakes a change that a migration has hidden.
+//! The rows of a table that was truncated and refilled may arrive twice, in the stream and in the read. That only costs traffic.
 //!
 //! A backfill can make the stream's backlog far larger than the tables. A new slot skips the backlog, but needs a read
 //! of all tables. The server cannot tell the size of a backlog, so the follower first spends as many bytes on it as reading
