@@ -130,8 +130,8 @@ impl<S: Store> Etcd<S> {
             return Err(self.refuse_change("a downgrade"));
         }
         Err(Status::failed_precondition(
-            "kvwatch: there is no cluster to downgrade: stop the server, and start the older release on the \
-             same folder",
+            "kvwatch: there is no cluster to downgrade: stop the server, and start the older release on a \
+             backup from before the upgrade",
         ))
     }
 }
