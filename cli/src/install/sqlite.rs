@@ -194,7 +194,7 @@ pub(super) fn remove(args: &Remove) -> Result<(), Error> {
     });
     if !forgotten.is_empty() && !args.forget_columns {
         return Err(format!(
-            "{file}: nothing was removed, because tail and serve would then show the columns of `{}` that `install \
+            "{file}: nothing was removed, because tail, run and serve would then show the columns of `{}` that `install \
              --columns` hides: give those commands their own --columns, and confirm with --forget-columns. If the \
              table was renamed, first run `install --columns` for its new name",
             Vec::from_iter(forgotten).join("`, `")
@@ -232,7 +232,7 @@ fn report_forgotten(database: &Database<'_>, kept: &[String]) -> Result<(), Erro
             && !kept.contains(&table.name)
         {
             print(&format!(
-                "{}: forgot the choice of columns ({}), so tail and serve now show all columns",
+                "{}: forgot the choice of columns ({}), so tail, run and serve now show all columns",
                 table.name,
                 columns.join(", ")
             ))?;
