@@ -13,7 +13,8 @@ use crate::registry::key_hash::KeyHasher;
 use crate::selector::Part;
 use crate::sync::IN_CHECKER;
 
-/// The least number of watchers in a crowd, for a publisher on a plain thread.
+/// The least number of watchers in a crowd, for a publisher on a plain thread. That thread wakes fewer tasks itself, and
+/// a stream of events reaches them much sooner that way.
 pub(crate) const CROWD: usize = if IN_CHECKER { 3 } else { 257 };
 
 /// The same for a publisher on one of tokio's workers. On a busy runtime, its own wakes reach a smaller crowd much
