@@ -20,14 +20,13 @@ use super::site::Site;
 use crate::error::{AnyError, catch};
 use crate::progress::Progress;
 use crate::store::data_file::DataFile;
-use crate::store::format;
 use crate::store::recovery::create_tables;
 use crate::store::tables::counts::{self, COUNTS};
 use crate::store::tables::scan::scan_alive;
 use crate::store::tables::versions::Versions;
 use crate::store::tables::{
-    ATTACHED, CLEANED, COMPACTED, FIRST, FORMAT, LEASES, LOG, REVISION, STATE, SYSTEM, VERSIONS,
-    failed, insert_version,
+    ATTACHED, CLEANED, COMPACTED, FIRST, LEASES, LOG, REVISION, STATE, SYSTEM, VERSIONS, failed,
+    insert_version,
 };
 
 const BEHIND_SNAPSHOT: &str = "the snapshot's revision is ahead of the clock. Either the clock is wrong, or an earlier \
@@ -210,10 +209,6 @@ fn put_system(transaction: &WriteTransaction, contents: &Contents<'_>) -> Result
 }
 
 fn put_record(transaction: &WriteTransaction, name: &str, record: &[u8]) -> Result<(), StoreError> {
-    let mut state = transaction.open_table(STATE).map_err(failed)?;
-    state
-        .insert(FORMAT, format::SYSTEM_RECORDS)
-        .map_err(failed)?;
     let mut system = transaction.open_table(SYSTEM).map_err(failed)?;
     system.insert(name, record).map_err(failed)?;
     Ok(())

@@ -8,18 +8,15 @@
 //! | 2 | system records |
 //! | 3 | the tables of the memtables, which only earlier releases write |
 //!
-//! Each format only adds tables and rows. A data file has the oldest format that describes it, so that older
-//! releases can open it. Opening a store of format 3 returns it to format 1 or 2.
+//! Each format only adds tables and rows. Opening a store converts it to format 2.
 
 use bytes::{Buf, BufMut};
 
 /// The newest format. This release reads the earlier ones too.
-pub(crate) const NUMBER: u64 = MEMTABLES;
+pub(crate) const NUMBER: u64 = 3;
 
-/// The format of a new store.
-pub(crate) const FIRST: u64 = 1;
-pub(crate) const SYSTEM_RECORDS: u64 = 2;
-pub(crate) const MEMTABLES: u64 = 3;
+/// The format that this release writes.
+pub(crate) const WRITTEN: u64 = 2;
 
 /// Appends the number, behind a checksum of its own.
 pub(crate) fn put_number(number: u64, bytes: &mut Vec<u8>) {

@@ -19,7 +19,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use kvwatch::Revision;
 use kvwatch_etcd::StoreError;
-use redb::{ReadableTable, ReadableTableMetadata, StorageBackend};
+use redb::{ReadableTableMetadata, StorageBackend};
 
 pub(crate) use self::files::Writes;
 use self::files::open_files;
@@ -130,7 +130,7 @@ pub(crate) struct Found {
     in_use: bool,
 }
 
-/// Creates missing tables.
+/// Creates missing tables, and sets the format. Any memtables must be merged first.
 pub(crate) fn create_tables(database: &DataFile) -> Result<Found, StoreError> {
     let transaction = database.begin_write()?;
     let versions = Versions::of(transaction.open_table(VERSIONS).map_err(failed)?);
@@ -153,9 +153,7 @@ pub(crate) fn create_tables(database: &DataFile) -> Result<Found, StoreError> {
         let now = now.map_err(StoreError::failed)?.as_nanos() as u64;
         state.insert(CLUSTER, now | 1).map_err(failed)?;
     }
-    if state.get(FORMAT).map_err(failed)?.is_none() {
-        state.insert(FORMAT, format::FIRST).map_err(failed)?;
-    }
+    state.insert(FORMAT, format::WRITTEN).map_err(failed)?;
     let found = Found {
         is_new,
         cluster_id: number(&state, CLUSTER)?,

@@ -12,9 +12,8 @@ use bytes::Bytes;
 use kvwatch::Revision;
 use kvwatch_etcd::wire::mvccpb::KeyValue;
 use kvwatch_etcd::{KeyVisitor, RecordVisitor, StoreError, record};
-use redb::{ReadableTable, ReadableTableMetadata, TableDefinition, WriteTransaction};
+use redb::{ReadableTable, TableDefinition};
 
-use super::format;
 use crate::error::AnyError;
 
 /// Key and revision to record, behind its checksum. An empty record is a delete. [`with_checksum`]
@@ -47,7 +46,7 @@ pub(crate) const CLUSTER: &str = "cluster";
 /// In [`STATE`]: 1 while a server uses the store, so that commits may be in the journal only.
 pub(crate) const IN_USE: &str = "in use";
 
-/// In [`STATE`]: the number of the [format](mod@format). Stores of older releases lack it.
+/// In [`STATE`]: the number of the [format](super::format). Stores of older releases lack it.
 pub(crate) const FORMAT: &str = "format";
 
 /// The revision of an empty store.
@@ -139,18 +138,6 @@ pub(crate) fn number(
 ) -> Result<u64, StoreError> {
     let found = state.get(name).map_err(failed)?;
     Ok(found.map_or(0, |found| found.value()))
-}
-
-/// Marks the file with the oldest format that describes it.
-pub(crate) fn lower_format(transaction: &WriteTransaction) -> Result<(), StoreError> {
-    let system = transaction.open_table(SYSTEM).map_err(failed)?;
-    let format = if system.is_empty().map_err(failed)? {
-        format::FIRST
-    } else {
-        format::SYSTEM_RECORDS
-    };
-    let mut state = transaction.open_table(STATE).map_err(failed)?;
-    state.insert(FORMAT, format).map(drop).map_err(failed)
 }
 
 /// Decodes a record. `None` for a delete.

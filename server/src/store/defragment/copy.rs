@@ -8,8 +8,7 @@ use crate::store::data_file::DataFile;
 use crate::store::tables::counts::COUNTS;
 use crate::store::tables::versions::Versions;
 use crate::store::tables::{
-    ATTACHED, COMPACTED, LEASES, LOG, POSITIONS, STATE, SYSTEM, VERSIONS, failed, lower_format,
-    number,
+    ATTACHED, COMPACTED, LEASES, LOG, POSITIONS, STATE, SYSTEM, VERSIONS, failed, number,
 };
 
 /// The bytes after which a copy is written to disk. A longer write would have other writes wait for the disk.
@@ -38,9 +37,7 @@ pub(super) fn copy_all(
         let table = format!("the table {table} is unknown, so nothing is defragmented");
         return Err(StoreError::failed(table));
     }
-    let transaction = to.begin_durable()?;
-    lower_format(&transaction)?;
-    transaction.commit().map_err(failed)
+    Ok(())
 }
 
 struct Copy<'c> {

@@ -4,9 +4,9 @@ use fastrand::Rng;
 use kvwatch_etcd::Store as _;
 
 use super::{MemoryDisk, open, put};
+use crate::store::Store;
 use crate::store::recovery::memtables::MEMTABLES;
 use crate::store::tables::{FORMAT, STATE, VERSIONS, number};
-use crate::store::{Store, format};
 
 /// Returns a store whose versions are all in memtables, and its hash.
 async fn with_memtables() -> (MemoryDisk, u32) {
@@ -36,7 +36,7 @@ async fn with_memtables() -> (MemoryDisk, u32) {
     transaction
         .open_table(STATE)
         .unwrap()
-        .insert(FORMAT, format::MEMTABLES)
+        .insert(FORMAT, 3)
         .unwrap();
     transaction.commit().unwrap();
     drop(store);
@@ -53,7 +53,7 @@ async fn assert_migrated(store: &Store, hash: u32) {
     );
     assert_eq!(
         number(&state.open_table(STATE).unwrap(), FORMAT).unwrap(),
-        format::FIRST
+        2
     );
 }
 

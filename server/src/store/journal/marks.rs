@@ -134,7 +134,7 @@ pub(super) fn write_at(
     mark.put_u32_le(checksum(store, number));
     mark.put_u64_le(store);
     mark.put_u64_le(number);
-    format::put_number(format::FIRST, &mut mark);
+    format::put_number(format::WRITTEN, &mut mark);
     Ok(file.write(page * PAGE, &mark)?)
 }
 

@@ -169,6 +169,7 @@ mod tests {
         for _ in 0..2 {
             let store = Store::open(folder.path(), &StoreOptions::default()).unwrap();
             assert!(get(&store, "key", None).unwrap().is_some());
+            assert!(matches!(found(&store.database()), Ok(Found::Numbered(2))));
         }
     }
 }

@@ -5,7 +5,7 @@ use kvwatch_etcd::StoreError;
 use redb::{ReadableTable, TableDefinition, TableError};
 
 use crate::store::data_file::DataFile;
-use crate::store::tables::{VERSIONS, failed, lower_format};
+use crate::store::tables::{VERSIONS, failed};
 
 /// Revision and position in its transaction to key and value, which is that of [`VERSIONS`].
 type Memtable = TableDefinition<'static, (Revision, u32), (&'static [u8], &'static [u8])>;
@@ -58,6 +58,5 @@ fn delete_memtables(file: &DataFile) -> Result<(), StoreError> {
     for memtable in MEMTABLES {
         transaction.delete_table(memtable).map_err(failed)?;
     }
-    lower_format(&transaction)?;
     transaction.commit().map_err(failed)
 }

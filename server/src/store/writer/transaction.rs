@@ -12,15 +12,14 @@ use kvwatch_etcd::{
 use redb::{ReadableTable, Table, WriteTransaction as RedbTransaction};
 
 use crate::store::disk::space::SpaceCheck;
-use crate::store::format;
 use crate::store::replay::PREV_BYTES;
 use crate::store::tables::counts::{self, COUNTS};
 use crate::store::tables::row::Row;
 use crate::store::tables::scan::{count_alive, scan_alive};
 use crate::store::tables::versions::Versions;
 use crate::store::tables::{
-    ATTACHED, COMMIT, COMPACTED, FORMAT, LEASES, LOG, REVISION, STATE, SYSTEM, VERSIONS,
-    VersionKey, alive, failed, insert_version, number, visit_attached, visit_system,
+    ATTACHED, COMMIT, COMPACTED, LEASES, LOG, REVISION, STATE, SYSTEM, VERSIONS, VersionKey, alive,
+    failed, insert_version, number, visit_attached, visit_system,
 };
 use crate::store::used::version_bytes;
 
@@ -189,13 +188,6 @@ impl<'t> Transaction<'t> {
         space.map_or(Ok(()), |space| space.add_row(bytes))
     }
 
-    fn require_format(&mut self, format: u64) -> Result<(), StoreError> {
-        if number(&self.state, FORMAT)? < format {
-            self.state.insert(FORMAT, format).map_err(failed)?;
-        }
-        Ok(())
-    }
-
     /// Writes the commit's number and revision, and returns its effects outside the file.
     pub(crate) fn finish(mut self) -> Result<Outcome, StoreError> {
         let rows = std::mem::take(&mut self.outcome.rows);
@@ -284,7 +276,6 @@ impl<'t> Transaction<'t> {
                 self.state.insert(COMPACTED, revision).map_err(failed)?;
             }
             Row::SetSystem { name, record } => {
-                self.require_format(format::SYSTEM_RECORDS)?;
                 self.system()?.insert(name, record).map_err(failed)?;
             }
             Row::RemoveSystem { name } => {
