@@ -17,7 +17,7 @@ class MidwayTest(RestartTest):
         self.commit("abcde")
         self.commit("f")
         self.assert_starts(["ab", "cd", "ef"], "--max-rows=2")
-        self.assertNotIn("version", self.stored())
+        self.assertEqual(self.stored()["midway"], {})
 
     def test_starts_get_past_a_backfill(self):
         self.commit("abcde")
@@ -62,7 +62,7 @@ class MidwayTest(RestartTest):
         self.commit("abc")
         self.assertEqual(self.start_once("--max-rows=2", "--commits"), ("ab.", 75))
         self.run_once.says("the next start repeats this transaction")
-        self.assertNotIn("version", self.stored())
+        self.assertEqual(self.stored()["midway"], {})
         self.assertEqual(self.start_once("--max-rows=2", "--commits", accepted=2), ("ab.c.", 0))
 
     def test_commits_get_no_second_reset(self):
@@ -75,18 +75,18 @@ class MidwayTest(RestartTest):
         self.commit("a", "poison")
         self.commit("b")
         self.assertEqual(self.start_once("--dead-letters=refused", "--commits", script=STRICT), ("", 75))
-        self.assertNotIn("version", self.stored())
+        self.assertEqual(self.stored()["midway"], {})
 
     def test_commits_skip_no_part_of_other_starts(self):
         self.commit("abc")
         self.assertEqual(self.start_once("--max-rows=2"), ("ab", 75))
         self.assert_starts(["ab.c."], "--max-rows=2", "--commits", accepted=2)
 
-    def test_catching_up_restores_the_old_format(self):
+    def test_catching_up_forgets_the_handled_part(self):
         self.commit("abc")
         self.assertEqual(self.start_once("--max-rows=2"), ("ab", 75))
         self.assertEqual(self.start_once("--max-rows=2", "--prefix=settings/z"), ("", 0))
-        self.assertNotIn("version", self.stored())
+        self.assertEqual(self.stored()["midway"], {})
 
     def test_other_lines_repeat_the_whole_transaction(self):
         self.commit("abc")

@@ -319,10 +319,7 @@ impl Keeper {
         match self.effect {
             // `--whole-state` passes on no changes, so a later start in another mode must begin with a reset.
             Effect::Never => progress.unfinished = Some(Unfinished::State),
-            // An empty `Midway` is left out, so that the file keeps the format that older releases read.
-            Effect::InParts { .. } if self.midway != Midway::default() => {
-                extra = Some(Extra::Midway(self.midway.clone()));
-            }
+            Effect::InParts { .. } => extra = Some(Extra::Midway(self.midway.clone())),
             // A run had a reset behind some changes, and this mode stores no `Midway`. The replay may not meet the gap
             // again, so the next start must begin with the reset.
             _ if self.midway.owes_reset => progress.unfinished = Some(Unfinished::State),

@@ -27,7 +27,7 @@ const EMPTY: &str = "the file is empty: restore it, or delete it to start at the
 
 const FOREIGN: &str = "this is no position of kvwatch, or a damaged one: restore it, or name a new file to start at the present";
 
-/// The versions of files with an [`Extra`]. Other files stay at version 1, which every release reads.
+/// The versions of files with an [`Extra`]. A file without one has version 1.
 const STAMPED: u64 = 2;
 const MIDWAY: u64 = 3;
 
