@@ -1361,7 +1361,7 @@ class Selection {
 }
 
 /**
- * Refuses a table that the keys of a `hello` do not list. An older server sends no keys.
+ * Refuses a table that the keys of a `hello` do not list. A `hello` without keys refuses nothing.
  * @param {Selector[]} selectors
  */
 function checkTables(selectors, keys = "") {
@@ -1692,7 +1692,7 @@ class Syncs extends EventTarget {
   }
 
   /** @param {{ synced?: boolean, cannot_sync?: string, hub?: string, revision?: string }} hello The first of a response. */
-  greet({ synced, cannot_sync: reason = "the server is too old: upgrade kvwatch", hub, revision = "0" }) {
+  greet({ synced, cannot_sync: reason, hub, revision = "0" }) {
     if (synced === true) {
       this.#move("sent", "confirmed");
     } else if (hub !== this.#hub) {

@@ -101,8 +101,8 @@ test("sync lets a state finish", async (t) => {
 });
 
 test("a confirmation ends with its connection", async (t) => {
-  const { map } = await open(t, stay(EMPTY), cut(synced(2, "e-1")), LAST, stay(hello("e-9")));
-  await assert.rejects(map.sync(), /too old/);
+  const { map } = await open(t, stay(EMPTY), cut(synced(2, "e-1")), LAST, stay(greet(9, { cannot_sync: "a standby" }, "e-9")));
+  await assert.rejects(map.sync(), /a standby/);
 });
 
 test("a hidden page connects only for its sync", async (t) => {
@@ -116,8 +116,7 @@ test("a hidden page connects only for its sync", async (t) => {
 });
 
 test("sync rejects with the reason", async (t) => {
-  const { map } = await open(t, stay(EMPTY), stay(hello("e-1")), stay(greet(1, { cannot_sync: "a standby" }, "e-1")), held());
-  await assert.rejects(map.sync(), /too old/);
+  const { map } = await open(t, stay(EMPTY), stay(greet(1, { cannot_sync: "a standby" }, "e-1")), held());
   await assert.rejects(map.sync(), /a standby/);
   await assert.rejects(map.sync({ timeout: 1 }), { name: "TimeoutError" });
   assert.equal(map.status, "live");

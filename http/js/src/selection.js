@@ -65,7 +65,7 @@ export class Selection {
 }
 
 /**
- * Refuses a table that the keys of a `hello` do not list. An older server sends no keys.
+ * Refuses a table that the keys of a `hello` do not list. A `hello` without keys refuses nothing.
  * @param {Selector[]} selectors
  */
 export function checkTables(selectors, keys = "") {

@@ -105,7 +105,7 @@ export class Syncs extends EventTarget {
   }
 
   /** @param {{ synced?: boolean, cannot_sync?: string, hub?: string, revision?: string }} hello The first of a response. */
-  greet({ synced, cannot_sync: reason = "the server is too old: upgrade kvwatch", hub, revision = "0" }) {
+  greet({ synced, cannot_sync: reason, hub, revision = "0" }) {
     if (synced === true) {
       this.#move("sent", "confirmed");
     } else if (hub !== this.#hub) {

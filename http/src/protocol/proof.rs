@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// The header in which a client asks for proofs between heartbeats. Older servers would refuse a parameter.
+/// The header in which a client asks for proofs between heartbeats.
 pub(crate) const PROOF_INTERVAL: &str = "kvwatch-proof-interval";
 
 #[derive(Clone, Copy, Debug)]
