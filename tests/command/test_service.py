@@ -274,7 +274,7 @@ class GroupTest(ServiceTest):
             self.assertEqual(run.terminate(), 0)
             self.assertFalse(is_running(child))
 
-    def test_the_lock_of_an_older_release_counts(self):
+    def test_the_lock_counts_without_a_record(self):
         with open(f"{self.position}-kvwatch-input", "w") as held:
             print("{}", file=held, flush=True)
             fcntl.flock(held, fcntl.LOCK_SH)

@@ -20,7 +20,8 @@ use crate::os::procfs::{self, Process};
 
 #[derive(Deserialize, Serialize)]
 pub(super) struct Record {
-    /// An older release replaces the input, and leaves the record.
+    /// Ties the record to its input, because a record stays if the user deletes the input. Older releases ignore a record
+    /// without this field, and could then start a second command beside one that still runs.
     input_modified: SystemTime,
     id_space: String,
     marker: Marker,

@@ -115,7 +115,7 @@ pub(crate) enum Body<'a> {
     Parts { count: u32, events: u64, bytes: u64 },
 }
 
-/// Uses version 2 if possible, which earlier releases can read.
+/// Uses version 2 if it can hold the record, because its header is 9 bytes shorter.
 pub(crate) fn encode(span: Span, totals: Totals, body: Body<'_>, has_ranges: bool) -> Vec<u8> {
     let inline = match body {
         Body::Inline(changes) => changes.len(),

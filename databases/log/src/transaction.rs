@@ -107,8 +107,6 @@ impl Transaction {
     /// Like [`invalidate`](Self::invalidate), for single keys and ranges too. Use it for a range delete, for
     /// example.
     ///
-    /// A key or a range needs format 3 of the log, which the first releases cannot read.
-    ///
     /// ```
     /// let mut transaction = kvwatch_log::Transaction::new();
     /// transaction.invalidate_keys(&kvwatch::Selector::range("day/01".."day/08"));

@@ -35,7 +35,7 @@ use crate::history::ends::{End, Ends};
 use crate::row::key::may_match;
 
 const DOUBTS: &str = "doubts";
-/// The widened tables have their own row in `kvwatch_state`, because earlier releases must still be able to parse the doubts.
+/// The widened tables of the doubts. If this row of `kvwatch_state` is missing, no table counts as widened.
 const WIDENED: &str = "widened";
 /// The number of the installed catalog, and the last row of the log, when the record was last complete.
 const COMPLETE_AT: &str = "vouched";
