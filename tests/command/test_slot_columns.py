@@ -314,6 +314,7 @@ class ColumnsTest(SlotTest):
     def test_stop_within_a_load_repeats_nothing(self):
         self.order_load()
         self.after_insert(DROP_AND_ADD)
+        self.kvwatch("install", self.url, "--slot=mail", "--columns=events=email")
         self.configure("log_statement", "all")
         run = self.consume("cat", "--columns=events=email")
         run.says("lacks the chosen column")

@@ -261,15 +261,34 @@ class ListTest(OutdatedTest):
         self.assertEqual(self.drain(CHOICE, status=1), [])
         self.assertIn("secret", str(self.drain()))
 
-    def test_load_waits_after_clearing_no_list(self):
-        self.list_columns("--columns=events=*", "--load=events")
-        self.assertEqual(self.drain(CHOICE, status=1), [])
-        self.assertIn("secret", str(self.drain()))
+    def test_load_waits_without_a_list(self):
+        for flags, url in [([CHOICE], self.url), ([], self.reader)]:
+            self.order_load()
+            self.assertEqual(self.drain(*flags, url=url, status=1), [])
+            self.assertIn("its load waits", self.messages)
+            self.assertEqual([line["row"]["ssn"] for line in self.drain() if "row" in line], ["secret"] * 10)
 
-    def test_only_the_owner_clears_no_list(self):
+    def test_printed_list_lets_the_load_begin(self):
+        self.order_load()
+        self.drain(CHOICE, status=1)
+        self.run_printed(self.messages)
+        lines = self.drain(CHOICE)
+        self.assertEqual(summary(lines).count("ready"), 1)
+        self.assertEqual([line["row"].keys() for line in lines if "row" in line], [{"id", "body"}] * 10)
+
+    def test_waiting_load_repeats_nothing(self):
+        self.load("notes")
+        self.load("events")
+        self.configure("log_statement", "all")
+        run = self.consume("cat", "--max-rows=1", CHOICE)
+        run.says("its load waits")
+        reads = self.cluster.log().count("'reads_all'")
+        eventually(lambda: self.cluster.log().count("'reads_all'") > reads + 8)
+        self.assertEqual(summary(map(json.loads, run.lines.queue)).count("truncate notes"), 1)
+
+    def test_only_the_owner_clears_a_list(self):
+        self.reload(CHOICE)
         self.assertIn("as role postgres", self.list_columns("--columns=events=*", url=self.reader, status=1))
-        self.list_columns("--columns=events=*")
-        self.list_columns("--columns=events=*", url=self.reader)
 
     def test_unmet_list_delays_no_other_load(self):
         self.reload(CHOICE)

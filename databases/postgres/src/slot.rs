@@ -136,6 +136,7 @@ impl Slot {
     ///
     /// The consumer gets [`Reset`](SlotEvent::Reset), each row as [`State`](SlotEvent::State), and [`Ready`](SlotEvent::Ready). The rows
     /// come in pages, between the changes. Each page is a transaction, and must be confirmed before the next one comes.
+    /// If the consumer hides columns, give `install` the same `table_columns`. Otherwise the consumer stops before the load.
     pub fn with_state(mut self, wants_state: bool) -> Self {
         self.wishes.wants_state = wants_state;
         self

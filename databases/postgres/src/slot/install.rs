@@ -396,7 +396,7 @@ impl Installer {
         }
         let is_recorded = |(oid, list): (&u32, &Option<_>)| {
             let record = publication.record();
-            record.is_some_and(|record| record.has_list(*oid, list.as_ref()))
+            record.is_some_and(|record| record.lists.get(oid) == list.as_ref())
         };
         if !self.lists.iter().all(is_recorded) {
             return Err(

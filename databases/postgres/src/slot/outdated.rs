@@ -6,62 +6,58 @@ use std::collections::BTreeSet;
 
 use super::difference::{Difference, load_flags};
 use super::lists::Shown;
-use super::record::Record;
+use super::record::Order;
 use super::rights::Rights;
-use super::state::{Member, Publication, SlotName};
-use super::today::Today;
+use super::state::{Member, SlotName, State};
 use crate::catalog::choice::Columns;
 use crate::error::Error;
 
 /// Returns the advice for each such table, with the position of the table's last order. A consumer gives its `rights`.
-pub(super) fn find(
-    publication: &Publication,
-    slot: &SlotName,
-    rights: Option<&Rights>,
-) -> Vec<(u64, String)> {
-    let Some(record) = publication.record() else {
-        return Vec::new();
-    };
+pub(super) fn find(state: &State, slot: &SlotName, rights: Option<&Rights>) -> Vec<(u64, String)> {
     let advise = |member: &Member| {
+        let publication = state.publication.as_ref()?;
+        let record = publication.record()?;
         let table = publication.tables.get(&member.oid)?;
-        let chosen = rights.map(|rights| rights.columns(member.oid, &member.name()));
         // A load of the wrong columns would be in vain, so their advice comes first.
-        let advice = chosen
-            .and_then(|chosen| compare_shown(record, member, table, chosen, slot))
+        let advice = rights
+            .and_then(|rights| compare_shown(state, member, slot, rights))
             .or_else(|| Some(record.difference(table)?.advice(&member.name(), slot)))?;
         Some((record.ordered_at(member.oid)?, advice))
     };
-    publication.members.iter().filter_map(advise).collect()
+    state.members().iter().filter_map(advise).collect()
 }
 
-/// Returns an error if `install --columns` has named a table's columns, and the consumer shows other ones.
-pub(super) fn refuse_load(
-    publication: &Publication,
+/// Fails if the consumer shows other columns of the table with this oid than the record expects.
+pub(super) fn allow_load(
+    state: &State,
+    table: u32,
+    slot: &SlotName,
+    rights: &Rights,
+) -> Result<(), Error> {
+    let Some(member) = state.member(table) else {
+        return Ok(());
+    };
+    match compare_shown(state, member, slot, rights) {
+        None => Ok(()),
+        Some(advice) => Err(Error::Table {
+            table: member.name().to_string(),
+            reason: format!("its load waits, because {advice}"),
+        }),
+    }
+}
+
+/// Returns advice if a consumer with these `rights` shows other columns than the record expects.
+fn compare_shown(
+    state: &State,
     member: &Member,
     slot: &SlotName,
     rights: &Rights,
-) -> Option<Error> {
-    let record = publication.record()?;
-    if !record.lists.contains_key(&member.oid) && !record.cleared.contains(&member.oid) {
-        return None;
-    }
-    let table = publication.tables.get(&member.oid)?;
-    let chosen = rights.columns(member.oid, &member.name());
-    let advice = compare_shown(record, member, table, chosen, slot)?;
-    Some(Error::Table {
-        table: member.name().to_string(),
-        reason: format!("its load waits, because {advice}"),
-    })
-}
-
-/// Returns advice if a consumer with these `chosen` columns shows other columns than the record expects.
-fn compare_shown(
-    record: &Record,
-    member: &Member,
-    table: &Today,
-    chosen: &Columns,
-    slot: &SlotName,
 ) -> Option<String> {
+    let publication = state.publication.as_ref()?;
+    let record = publication.record()?;
+    let table = publication.tables.get(&member.oid)?;
+    let name = member.name();
+    let chosen = rights.columns(member.oid, &name);
     let readable = table.columns.iter().filter(|column| column.is_readable);
     let shown = readable.filter(|column| column.is_primary || chosen.contains(&column.name));
     let (numbers, names): (BTreeSet<u16>, Vec<&str>) =
@@ -79,11 +75,14 @@ fn compare_shown(
     let odd =
         columns.find(|column| is_expected(column.number) != numbers.contains(&column.number))?;
 
-    let name = member.name();
+    // A new whole load replaces one that has not begun, whereas the load of one table would follow it.
+    let confirmed = state.slot.as_ref()?.confirmed;
+    let awaits_whole_load = matches!(record.order(), Order::At(order) if confirmed <= order);
+    let is_renamed = record.difference(table) == Some(Difference::Name);
     let load = if record.takes_list_without_load(table, &numbers) {
         String::new()
     } else {
-        load_flags(&name, record.difference(table) == Some(Difference::Name))
+        load_flags(&name, is_renamed || awaits_whole_load)
     };
     let shown = Shown {
         table: &name,

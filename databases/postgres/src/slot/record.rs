@@ -79,9 +79,6 @@ pub(super) struct Record {
     /// The numbers of the columns that the consumer shows, by the table's oid. Without a list, it shows all.
     #[serde(default)]
     pub(super) lists: BTreeMap<u32, BTreeSet<u16>>,
-    /// The oids of the tables whose lists were ever cleared, as when the consumer stops hiding columns.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub(super) cleared: BTreeSet<u32>,
     /// Stands in for a missing fingerprint, by the table's membership. A record of 162b1c42 has neither.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     structures: BTreeMap<u32, Structure>,
@@ -239,11 +236,6 @@ impl Record {
         self.loaded.insert(table.membership, table.key.clone());
     }
 
-    /// Whether [`set_list`](Self::set_list) has recorded this.
-    pub(super) fn has_list(&self, oid: u32, list: Option<&BTreeSet<u16>>) -> bool {
-        self.lists.get(&oid) == list && (list.is_some() || self.cleared.contains(&oid))
-    }
-
     /// Sets or clears the list of the table with this oid. A loaded `table` then needs a load, unless this is its first list since an upgrade.
     pub(super) fn set_list(
         &mut self,
@@ -251,10 +243,6 @@ impl Record {
         list: Option<&BTreeSet<u16>>,
         table: Option<&Today>,
     ) {
-        if list.is_none() {
-            // Also without a list, because a consumer that still hides columns must not do the next load.
-            self.cleared.insert(oid);
-        }
         if self.lists.get(&oid) == list {
             return;
         }

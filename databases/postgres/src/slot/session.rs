@@ -23,6 +23,7 @@ use super::event::SlotEvent;
 use super::load::{Load, Request};
 use super::monitor::{Metrics, SlotMonitor};
 use super::outbox::{Batch, Outbox};
+use super::outdated;
 use super::reader::Reader;
 use super::record::Order;
 use super::renewal::Renewals;
@@ -55,8 +56,17 @@ pub(super) struct Options {
     pub(super) page_rows: usize,
     pub(super) former_names: Vec<FormerName>,
     pub(super) first_numbers: FirstNumbers,
-    /// The table of the change that has stopped an earlier consumer.
-    pub(super) stopped_at: Arc<Mutex<Option<Described>>>,
+    /// The place at which an earlier consumer has stopped.
+    pub(super) stopped_at: Arc<Mutex<Option<Stop>>>,
+}
+
+/// A part of the stream that a consumer must not deliver.
+#[derive(Clone, Debug)]
+pub(super) enum Stop {
+    /// A change of this table.
+    Change(Described),
+    /// A page of a load that includes the table with this oid.
+    Page { commit: u64, table: u32 },
 }
 
 pub(super) struct Session {
@@ -81,7 +91,7 @@ pub(super) struct Session {
     renewals: Renewals,
     page_rows: usize,
     metrics: watch::Sender<Metrics>,
-    stopped_at: Arc<Mutex<Option<Described>>>,
+    stopped_at: Arc<Mutex<Option<Stop>>>,
     /// The request in the current transaction.
     request: Option<Request>,
     outbox: Outbox,
@@ -115,11 +125,17 @@ impl Session {
         }
         let (names, numbers) = (&options.former_names, options.first_numbers);
         let mut rights = Rights::check(&mut db, &plan, names, numbers, publication, &name).await?;
+        // Each attempt would repeat the lines before the stop which a load or a transaction keeps unconfirmed.
         let stopped_at = options.stopped_at.lock().clone();
-        if let Some(table) = stopped_at.filter(|table| table.commit >= slot.confirmed) {
-            // Each attempt would repeat the lines before that change which a load or its transaction keeps unconfirmed.
-            let grant = rights.get(&mut db, table.oid, &table.relation.name).await?;
-            table.relation.shape(&grant)?;
+        match stopped_at {
+            Some(Stop::Change(table)) if table.commit >= slot.confirmed => {
+                let grant = rights.get(&mut db, table.oid, &table.relation.name).await?;
+                table.relation.shape(&grant)?;
+            }
+            Some(Stop::Page { commit, table }) if commit >= slot.confirmed => {
+                outdated::allow_load(&state, table, &name, &rights)?;
+            }
+            _ => {}
         }
         let [present] = db
             .query_one(&format!("{PREAMBLE} SELECT {END_OF_LOG}"))
@@ -339,7 +355,7 @@ impl Session {
                 if let Some(name) = self.decoder.ungranted(oid) {
                     let grant = self.rights.get(&mut self.db, oid, name).await?;
                     if let Err(error) = self.decoder.grant(oid, &grant) {
-                        *self.stopped_at.lock() = self.decoder.describe(oid);
+                        *self.stopped_at.lock() = self.decoder.describe(oid).map(Stop::Change);
                         return Ok(Some(error));
                     }
                 }

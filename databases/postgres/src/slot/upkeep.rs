@@ -51,9 +51,10 @@ pub(crate) async fn list(plan: Plan) -> Result<Vec<SlotReport>, Error> {
         let mut warnings = standby::warnings(&mut db, &name).await?;
         let complete = state.require_complete(&name);
         // The repair of a gap loads all tables, and `install` refuses a single load before it.
-        let outdated = complete.as_ref().map_or(Vec::new(), |(_, publication)| {
-            outdated::find(publication, &name, None)
-        });
+        let outdated = match complete {
+            Ok(_) => outdated::find(&state, &name, None),
+            Err(_) => Vec::new(),
+        };
         let needs_load = !outdated.is_empty();
         warnings.extend(outdated.into_iter().map(|(_, advice)| advice));
         let error = match complete {

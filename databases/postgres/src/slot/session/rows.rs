@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use tokio::time::sleep;
 
-use super::{CHECK, Session};
+use super::{CHECK, Session, Stop};
 use crate::connection::wire::Connection;
 use crate::error::Error;
 use crate::follow::waiting::pause;
@@ -31,7 +31,7 @@ impl Session {
             Err(error) = keep_alive(&mut self.stream, self.reported) => return Err(error),
         }
         let mut needed_loads = Vec::new();
-        for (order, advice) in outdated::find(publication, &self.name, Some(&self.rights)) {
+        for (order, advice) in outdated::find(&self.state, &self.name, Some(&self.rights)) {
             warn_once_per(order, &advice);
             needed_loads.push(advice);
         }
@@ -72,20 +72,22 @@ impl Session {
         Ok(())
     }
 
-    /// Returns an error if the current transaction requests a page, and the consumer hides a listed column of a table in that load.
+    /// Returns an error if the current transaction requests a page, and the consumer hides a fingerprinted column of a table in that load.
     ///
-    /// A deployment widens the list before it replaces the consumer. If the old consumer did that load, its successor would pass its
-    /// checks with a copy that lacks the column.
+    /// If this consumer did the load, a successor that shows the column would pass its checks with a copy that lacks it.
     pub(super) fn refuse_page(&self) -> Option<Error> {
         let cursor = match self.request.as_ref()? {
             Request::First => &Cursor::default(),
             Request::Next(cursor) => cursor,
         };
-        let publication = self.state.publication.as_ref()?;
-        let members = publication.members.iter();
-        members
-            .filter(|member| cursor.awaits(member.oid))
-            .find_map(|member| outdated::refuse_load(publication, member, &self.name, &self.rights))
+        let commit = self.decoder.transaction.commit;
+        for table in self.tables().into_iter().filter(|oid| cursor.awaits(*oid)) {
+            if let Err(error) = outdated::allow_load(&self.state, table, &self.name, &self.rights) {
+                *self.stopped_at.lock() = Some(Stop::Page { commit, table });
+                return Some(error);
+            }
+        }
+        None
     }
 
     /// Adds the page of a request to the transaction that ends at `end`.
