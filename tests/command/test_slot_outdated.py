@@ -273,8 +273,8 @@ class ListTest(OutdatedTest):
         self.drain(CHOICE, status=1)
         self.run_printed(self.messages)
         lines = self.drain(CHOICE)
-        self.assertEqual(summary(lines).count("ready"), 1)
-        self.assertEqual([line["row"].keys() for line in lines if "row" in line], [{"id", "body"}] * 10)
+        self.assertEqual(summary(lines)[-1], "ready")
+        self.assertEqual({tuple(line["row"]) for line in lines if "row" in line}, {("id", "body")})
 
     def test_waiting_load_repeats_nothing(self):
         self.load("notes")

@@ -55,9 +55,9 @@ impl Difference {
     }
 }
 
-/// The flags of `install` that load a table, alone or with all others, after a space.
-pub(super) fn load_flags(table: &Name, is_whole: bool) -> String {
-    if is_whole {
+/// The flags of `install` that load a table, after a space.
+pub(super) fn load_flags(table: &Name, is_renamed: bool) -> String {
+    if is_renamed {
         return " --state".to_owned();
     }
     format!(" --load {}", for_shell(table))

@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 
 use super::difference::{Difference, load_flags};
 use super::lists::Shown;
-use super::record::Order;
 use super::rights::Rights;
 use super::state::{Member, SlotName, State};
 use crate::catalog::choice::Columns;
@@ -75,14 +74,10 @@ fn compare_shown(
     let odd =
         columns.find(|column| is_expected(column.number) != numbers.contains(&column.number))?;
 
-    // A new whole load replaces one that has not begun, whereas the load of one table would follow it.
-    let confirmed = state.slot.as_ref()?.confirmed;
-    let awaits_whole_load = matches!(record.order(), Order::At(order) if confirmed <= order);
-    let is_renamed = record.difference(table) == Some(Difference::Name);
     let load = if record.takes_list_without_load(table, &numbers) {
         String::new()
     } else {
-        load_flags(&name, is_renamed || awaits_whole_load)
+        load_flags(&name, record.difference(table) == Some(Difference::Name))
     };
     let shown = Shown {
         table: &name,
