@@ -463,7 +463,11 @@ impl State {
         // A dropped table can return only if a table has its name again.
         let flag = |table| format!(" --table {}", for_shell(table));
         let tables = String::from_iter(publication.usurpers.iter().map(flag));
-        let run = format!("Run `kvwatch install URL --slot {name}{tables}`");
+        let mut run = format!("Run `kvwatch install URL --slot {name}{tables}`");
+        if !tables.is_empty() && publication.order() != Order::Never {
+            // A list belongs to the table that is gone.
+            run += ", with --columns for each such table whose columns the consumer hides,";
+        }
         let Some(slot) = &self.slot else {
             return Err(missed(
                 name,
