@@ -361,14 +361,15 @@ class ListTest(OutdatedTest):
         self.assertEqual(tail.wait(), 1)
         self.load("events")
         self.assertNotIn("secret", "".join(tail.lines.queue) + self.refusal(CHOICE))
-        self.assertIn("given that name to a hidden column", self.refusal(CHOICE))
+        self.assertIn("a migration has reused its name", self.refusal(CHOICE))
         self.run_printed(self.refusal(CHOICE))
         self.assertIn("secret", str(self.drain(CHOICE)))
 
     def test_replaced_table_asks_for_its_list(self):
         self.reload(CHOICE)
         self.execute("CREATE TABLE copy (LIKE events INCLUDING INDEXES); DROP TABLE events; ALTER TABLE copy RENAME TO events")
-        self.assertIn("--table public.events`, with --columns", self.probe(status=1))
+        self.assertRegex(self.probe(status=1), "--table public.events`.* add --columns")
+        self.assertRegex(self.list_columns(status=1), "--table public.events`.* add --columns")
         self.list_columns("--table=public.events", CHOICE)
         self.assertEqual(summary(self.drain(CHOICE))[-1], "ready")
 

@@ -60,8 +60,9 @@ pub(super) fn report(
     // Only the user may add such a table, because its column list is gone too.
     for table in gone {
         sentences.push(format!(
-            "Table {table} is no longer in the slot: if it should return, run `kvwatch install URL --slot {name} --table {}`",
-            for_shell(&table)
+            "Table {table} is no longer in the slot: if it should return, run `kvwatch install URL --slot {name} --table {}`{}",
+            for_shell(&table),
+            publication.lists_reminder()
         ));
     }
     Err(missed(name, sentences.join(". ")))

@@ -52,25 +52,24 @@ impl Shown<'_> {
     /// Says that the record disagrees about a `column`, and how to record these columns. The command ends with `load_flags`.
     pub(super) fn advice(&self, column: &str, slot: &SlotName, load_flags: &str) -> String {
         let Self { table, names, .. } = self;
-        let (cause, caution, remedy) = if names.contains(&column) {
+        let (cause, condition, remedy) = if names.contains(&column) {
             (
                 "would show",
-                " A migration may have given that name to a hidden column.",
+                "the consumer may show what that column holds now, even if a migration has reused its name",
                 "hide it",
             )
         } else {
             (
                 "hides",
-                "",
+                "that is intended",
                 "show it. Rows that were delivered without it need a load",
             )
         };
         let names = if self.is_all { "*" } else { &names.join(",") };
         let list = quote(format!("{}={names}", with_schema(table)));
         format!(
-            "the consumer {cause} column {column:?} of table {table}, unlike the slot's record.{caution} If the consumer's columns \
-             are right, run `kvwatch install URL --slot {slot} --columns {list}{load_flags}`. Otherwise, change its --columns or grants \
-             to {remedy}"
+            "the consumer {cause} column {column:?} of table {table}, unlike the slot's record. If {condition}, run `kvwatch \
+             install URL --slot {slot} --columns {list}{load_flags}`. Otherwise, change the consumer's --columns or grants to {remedy}"
         )
     }
 }

@@ -186,6 +186,14 @@ impl Publication {
         self.record.as_ref()
     }
 
+    /// Follows a command that brings a table back, because a recorded list of columns belongs to the earlier table.
+    pub(super) fn lists_reminder(&self) -> &'static str {
+        if self.order() == Order::Never {
+            return "";
+        }
+        ". If the consumer hides columns of a table in that command, add --columns TABLE=A,B with the columns that it shows"
+    }
+
     pub(super) fn order(&self) -> Order {
         self.record().map_or(Order::Never, Record::order)
     }
@@ -463,20 +471,21 @@ impl State {
         // A dropped table can return only if a table has its name again.
         let flag = |table| format!(" --table {}", for_shell(table));
         let tables = String::from_iter(publication.usurpers.iter().map(flag));
-        let mut run = format!("Run `kvwatch install URL --slot {name}{tables}`");
-        if !tables.is_empty() && publication.order() != Order::Never {
-            // A list belongs to the table that is gone.
-            run += ", with --columns for each such table whose columns the consumer hides,";
-        }
+        let run = format!("Run `kvwatch install URL --slot {name}{tables}`");
+        let lists = if tables.is_empty() {
+            ""
+        } else {
+            publication.lists_reminder()
+        };
         let Some(slot) = &self.slot else {
             return Err(missed(
                 name,
-                format!("{absent}. {run} to start at the present"),
+                format!("{absent}. {run} to start at the present{lists}"),
             ));
         };
         if let Some(gap) = publication.gap() {
             let purpose = "to continue with the changes that the slot has";
-            return Err(missed(name, format!("{gap}. {run} {purpose}")));
+            return Err(missed(name, format!("{gap}. {run} {purpose}{lists}")));
         }
         for member in &publication.members {
             member.require_streamed(name, publication.order())?;
