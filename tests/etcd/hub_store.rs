@@ -64,6 +64,8 @@ impl Mirrored {
         };
         let (keys, options) = (Selector::prefix("app/"), MirrorOptions::new().past_views(1));
         let (mirror, mut driver) = Mirror::watch_with(&hub, keys, options, read).unwrap();
+        // A first read after a publish would skip the states before it.
+        driver.step().unwrap();
         thread::spawn(move || {
             while driver.run().is_err() {
                 thread::sleep(Duration::from_millis(10));
