@@ -153,7 +153,9 @@ pub(crate) fn create_tables(database: &DataFile) -> Result<Found, StoreError> {
         let now = now.map_err(StoreError::failed)?.as_nanos() as u64;
         state.insert(CLUSTER, now | 1).map_err(failed)?;
     }
-    state.insert(FORMAT, format::WRITTEN).map_err(failed)?;
+    if number(&state, FORMAT)? != format::WRITTEN {
+        state.insert(FORMAT, format::WRITTEN).map_err(failed)?;
+    }
     let found = Found {
         is_new,
         cluster_id: number(&state, CLUSTER)?,
