@@ -244,6 +244,45 @@ class ListTest(OutdatedTest):
         self.assert_passes(url=self.reader)
         self.assert_passes(CHOICE)
 
+    def test_omitted_column_needs_a_load(self):
+        for listed in [[], [f"{CHOICE},ssn"]]:
+            self.reload(*listed)
+            self.execute("UPDATE events SET ssn = 'new' WHERE id = 1")
+            self.assertEqual(summary(self.drain(CHOICE, status=1)), ["put events/1"])
+            self.assert_fails()
+            self.assertIn('without column "ssn"', self.messages)
+            self.follow_advice()
+            self.assert_passes()
+
+    def test_revoked_column_needs_a_load(self):
+        self.execute("GRANT SELECT(ssn) ON events TO reader; ALTER PUBLICATION slot_mail_kvwatch OWNER TO reader")
+        self.install()
+        self.drain()
+        tail = self.tail(self.reader, "--slot=mail")
+        tail.line()
+        self.execute("REVOKE SELECT(ssn) ON events FROM reader; UPDATE events SET ssn = 'new' WHERE id = 1")
+        self.assertNotIn("ssn", tail.line())
+        tail.kill()
+        self.execute("GRANT SELECT(ssn) ON events TO reader")
+        self.assertIn('without column "ssn"', self.probe(status=1))
+
+    def test_narrower_consumer_without_changes_costs_no_load(self):
+        self.assertEqual(self.drain(CHOICE, status=1), [])
+        self.assert_passes()
+
+    def test_omission_before_the_order_costs_no_load(self):
+        self.execute("UPDATE events SET ssn = 'new' WHERE id = 1")
+        self.load("events")
+        self.assertEqual(summary(self.drain(CHOICE, status=1)), ["put events/1"])
+        self.assert_passes()
+
+    def test_unrecorded_omission_warns_and_delivers(self):
+        self.execute("""CREATE FUNCTION refuse() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN RAISE disk_full; END';
+            CREATE EVENT TRIGGER refuse ON ddl_command_start WHEN TAG IN ('COMMENT') EXECUTE FUNCTION refuse();
+            UPDATE events SET ssn = 'new' WHERE id = 1""")
+        self.assertEqual(summary(self.drain(CHOICE, status=1)), ["put events/1"])
+        self.assertIn("cannot record that", self.messages)
+
     def test_load_waits_for_the_listed_columns(self):
         self.reload(CHOICE)
         tail = self.tail(self.url, "--slot=mail", CHOICE)

@@ -3,6 +3,8 @@
 //! The stream names columns as they were at the change, and the catalog as they are now. Wherever any column is hidden,
 //! a column must therefore be readable now: by its position if that is certain, and else by its name.
 
+use std::collections::BTreeSet;
+
 use postgres_protocol::escape::escape_literal;
 use serde::Deserialize;
 
@@ -140,7 +142,7 @@ impl Access {
     ) -> Result<(), Error> {
         let published = Vec::from_iter(self.stored().filter(|column| column.is_published));
         let mut shown = published.clone();
-        shown.retain(|column| column.is_readable && self.is_chosen(column, table.chosen));
+        shown.retain(|column| self.shows(column, table.chosen));
         let Some(unlisted) = shown
             .iter()
             .find(|column| !list.numbers.contains(&column.number))
@@ -162,9 +164,18 @@ impl Access {
         })
     }
 
-    /// A choice cannot hide the primary key.
-    fn is_chosen(&self, column: &CurrentColumn, chosen: &Columns) -> bool {
-        chosen.contains(&column.name) || (self.has_primary_key && column.in_key.is_some())
+    /// The numbers of the published columns that the rights or the `chosen` columns hide.
+    pub(super) fn hidden(&self, chosen: &Columns) -> BTreeSet<u16> {
+        self.stored()
+            .filter(|column| column.is_published && !self.shows(column, chosen))
+            .map(|column| column.number)
+            .collect()
+    }
+
+    fn shows(&self, column: &CurrentColumn, chosen: &Columns) -> bool {
+        // A choice cannot hide the primary key.
+        let is_primary = self.has_primary_key && column.in_key.is_some();
+        column.is_readable && (is_primary || chosen.contains(&column.name))
     }
 
     /// Fails if a column of a key is known to be hidden.

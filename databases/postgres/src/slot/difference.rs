@@ -18,6 +18,8 @@ pub(super) enum Difference {
     Column(String),
     /// Nobody has found this column empty.
     NewColumn(String),
+    /// A consumer has delivered rows without this column.
+    Omitted(String),
     /// A column was dropped or renamed, or has another type.
     Columns,
     Labels,
@@ -33,6 +35,7 @@ impl Difference {
             Self::Column(name) | Self::NewColumn(name) => {
                 &format!("differs from its load in column {name:?}")
             }
+            Self::Omitted(name) => &format!("was delivered without column {name:?}"),
             Self::Columns => "differs from its load in its columns",
             Self::Labels => "differs from its load in a label of an enum",
             Self::List => "differs from its load in the list of --columns",
@@ -45,6 +48,9 @@ impl Difference {
             Self::NewColumn(_) => {
                 ". If that column is still empty, the publication's owner can run the command without --load. If the consumer \
                  hides it, run the command that the consumer prints instead"
+            }
+            Self::Omitted(_) => {
+                ". If the consumer should keep hiding that column, run the command that the consumer prints instead"
             }
             _ => "",
         };

@@ -394,11 +394,9 @@ impl Installer {
                 self.ask_owner("the slot is installed, but its publication has yet to record that")
             );
         }
-        let is_recorded = |(oid, list): (&u32, &Option<_>)| {
-            let record = publication.record();
-            record.is_some_and(|record| record.lists.get(oid) == list.as_ref())
-        };
-        if !self.lists.iter().all(is_recorded) {
+        let recorded = |oid| publication.record()?.lists.get(oid);
+        let mut lists = self.lists.iter();
+        if lists.any(|(oid, list)| recorded(oid) != list.as_ref()) {
             return Err(
                 self.ask_owner("only the owner of the slot's publication can record columns")
             );

@@ -6,57 +6,62 @@ use std::collections::BTreeSet;
 
 use super::difference::{Difference, load_flags};
 use super::lists::Shown;
+use super::record::Record;
 use super::rights::Rights;
 use super::state::{Member, SlotName, State};
+use super::today::Today;
 use crate::catalog::choice::Columns;
+use crate::catalog::name::Name;
 use crate::error::Error;
 
 /// Returns the advice for each such table, with the position of the table's last order. A consumer gives its `rights`.
 pub(super) fn find(state: &State, slot: &SlotName, rights: Option<&Rights>) -> Vec<(u64, String)> {
     let advise = |member: &Member| {
-        let publication = state.publication.as_ref()?;
-        let record = publication.record()?;
-        let table = publication.tables.get(&member.oid)?;
+        let (name, record, table) = look_up(state, member.oid)?;
         // A load of the wrong columns would be in vain, so their advice comes first.
         let advice = rights
-            .and_then(|rights| compare_shown(state, member, slot, rights))
-            .or_else(|| Some(record.difference(table)?.advice(&member.name(), slot)))?;
+            .and_then(|rights| compare_shown(record, table, &name, slot, rights))
+            .or_else(|| Some(record.difference(table)?.advice(&name, slot)))?;
         Some((record.ordered_at(member.oid)?, advice))
     };
     state.members().iter().filter_map(advise).collect()
 }
 
-/// Fails if the consumer shows other columns of the table with this oid than the record expects.
+/// Fails if the consumer shows other columns of the table with this `oid` than the record expects.
 pub(super) fn allow_load(
     state: &State,
-    table: u32,
+    oid: u32,
     slot: &SlotName,
     rights: &Rights,
 ) -> Result<(), Error> {
-    let Some(member) = state.member(table) else {
+    let Some((name, record, table)) = look_up(state, oid) else {
         return Ok(());
     };
-    match compare_shown(state, member, slot, rights) {
+    match compare_shown(record, table, &name, slot, rights) {
         None => Ok(()),
         Some(advice) => Err(Error::Table {
-            table: member.name().to_string(),
+            table: name.to_string(),
             reason: format!("its load waits, because {advice}"),
         }),
     }
 }
 
+/// Returns the name of the table with this `oid`, the record, and the table in today's catalog. `None` if the slot has not loaded it.
+pub(super) fn look_up(state: &State, oid: u32) -> Option<(Name, &Record, &Today)> {
+    let publication = state.publication.as_ref()?;
+    let table = publication.tables.get(&oid)?;
+    Some((state.member(oid)?.name(), publication.record()?, table))
+}
+
 /// Returns advice if a consumer with these `rights` shows other columns than the record expects.
 fn compare_shown(
-    state: &State,
-    member: &Member,
+    record: &Record,
+    table: &Today,
+    name: &Name,
     slot: &SlotName,
     rights: &Rights,
 ) -> Option<String> {
-    let publication = state.publication.as_ref()?;
-    let record = publication.record()?;
-    let table = publication.tables.get(&member.oid)?;
-    let name = member.name();
-    let chosen = rights.columns(member.oid, &name);
+    let chosen = rights.columns(table.oid, name);
     let readable = table.columns.iter().filter(|column| column.is_readable);
     let shown = readable.filter(|column| column.is_primary || chosen.contains(&column.name));
     let (numbers, names): (BTreeSet<u16>, Vec<&str>) =
@@ -77,10 +82,10 @@ fn compare_shown(
     let load = if record.takes_list_without_load(table, &numbers) {
         String::new()
     } else {
-        load_flags(&name, record.difference(table) == Some(Difference::Name))
+        load_flags(name, record.difference(table) == Some(Difference::Name))
     };
     let shown = Shown {
-        table: &name,
+        table: name,
         is_all: *chosen == Columns::All && names.len() == table.columns.len(),
         names,
     };

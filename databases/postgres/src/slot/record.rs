@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::difference::Difference;
 use super::fingerprint::{Fingerprint, Origin};
 use super::structure::Structure;
-use super::today::Today;
+use super::today::{Column, Today};
 use crate::catalog::PREAMBLE;
 use crate::catalog::key::{Preference, key_index};
 use crate::catalog::table::number;
@@ -79,6 +79,11 @@ pub(super) struct Record {
     /// The numbers of the columns that the consumer shows, by the table's oid. Without a list, it shows all.
     #[serde(default)]
     pub(super) lists: BTreeMap<u32, BTreeSet<u16>>,
+    /// The numbers of the expected columns that delivered rows have lacked since the table's load, by its membership.
+    ///
+    /// They are no part of the fingerprint, because a concurrent renewal would overwrite them there.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    omitted: BTreeMap<u32, BTreeSet<u16>>,
     /// Stands in for a missing fingerprint, by the table's membership. A record of 162b1c42 has neither.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     structures: BTreeMap<u32, Structure>,
@@ -134,12 +139,50 @@ impl Record {
 
     /// Compares a table with its newest load.
     pub(super) fn difference(&self, table: &Today) -> Option<Difference> {
-        match self.matching(table) {
-            Ok(fingerprint) => {
-                let name = fingerprint.new_columns(table).first()?.name.clone();
-                Some(Difference::NewColumn(name))
-            }
-            Err(difference) => Some(difference),
+        let fingerprint = match self.matching(table) {
+            Ok(fingerprint) => fingerprint,
+            Err(difference) => return Some(difference),
+        };
+        // The first list after an upgrade needs no load, and may leave out an omitted column.
+        let is_missing = |column: &&Column| {
+            self.is_omitted(table, column.number) && fingerprint.expects(column.number)
+        };
+        if let Some(column) = table.columns.iter().find(is_missing) {
+            return Some(Difference::Omitted(column.name.clone()));
+        }
+        let name = fingerprint.new_columns(table).first()?.name.clone();
+        Some(Difference::NewColumn(name))
+    }
+
+    fn is_omitted(&self, table: &Today, number: u16) -> bool {
+        let omitted = self.omitted.get(&table.membership);
+        omitted.is_some_and(|omitted| omitted.contains(&number))
+    }
+
+    /// Returns the `hidden` columns whose absence from the rows of this `commit` makes the copy wrong, and is not recorded yet.
+    pub(super) fn new_omissions(
+        &self,
+        table: &Today,
+        hidden: &BTreeSet<u16>,
+        commit: u64,
+    ) -> BTreeSet<u16> {
+        // A load replaces these rows, whether it is ordered already or the table needs one.
+        if self.ordered_at(table.oid) > Some(commit) {
+            return BTreeSet::new();
+        }
+        let Ok(fingerprint) = self.matching(table) else {
+            return BTreeSet::new();
+        };
+        let is_new =
+            |number: &u16| fingerprint.expects(*number) && !self.is_omitted(table, *number);
+        hidden.iter().copied().filter(is_new).collect()
+    }
+
+    pub(super) fn add_omissions(&mut self, table: &Today, numbers: BTreeSet<u16>, commit: u64) {
+        // An `install` may have ordered a load since the caller has read the record.
+        if self.ordered_at(table.oid) <= Some(commit) {
+            let omitted = self.omitted.entry(table.membership).or_default();
+            omitted.extend(numbers);
         }
     }
 
@@ -184,6 +227,7 @@ impl Record {
             record.partial.clear();
             record.loaded.clear();
             record.fingerprints.clear();
+            record.omitted.clear();
             record.structures.clear();
             record.raise_version();
             for table in record.read_tables(db).await?.values() {
@@ -234,6 +278,7 @@ impl Record {
         let fingerprint = Fingerprint::new(table, self.lists.get(&table.oid), Origin::Load);
         self.fingerprints.insert(table.membership, fingerprint);
         self.loaded.insert(table.membership, table.key.clone());
+        self.omitted.remove(&table.membership);
     }
 
     /// Sets or clears the list of the table with this oid. A loaded `table` then needs a load, unless this is its first list since an upgrade.

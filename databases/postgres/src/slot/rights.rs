@@ -26,6 +26,13 @@ pub(super) struct Grant<'a> {
     pub(super) is_keyless: bool,
 }
 
+impl Grant<'_> {
+    /// The numbers of the columns that the consumer does not get.
+    pub(super) fn hidden(&self) -> BTreeSet<u16> {
+        self.access.hidden(self.chosen)
+    }
+}
+
 pub(super) struct Rights {
     slot: SlotName,
     chosen: Vec<ChosenTable>,

@@ -6,6 +6,7 @@
 
 mod rows;
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::mem;
 use std::sync::Arc;
@@ -94,6 +95,8 @@ pub(super) struct Session {
     stopped_at: Arc<Mutex<Option<Stop>>>,
     /// The request in the current transaction.
     request: Option<Request>,
+    /// The oid of a table and the numbers of its hidden columns, for each page and each new grant of the current transaction.
+    hidden: Vec<(u32, BTreeSet<u16>)>,
     outbox: Outbox,
     is_in_transaction: bool,
     /// Every commit before this position has become events.
@@ -171,6 +174,7 @@ impl Session {
             }),
             stopped_at: options.stopped_at,
             request: None,
+            hidden: Vec::new(),
             outbox: Outbox::default(),
             is_in_transaction: false,
             passed: position,
@@ -358,6 +362,7 @@ impl Session {
                         *self.stopped_at.lock() = self.decoder.describe(oid).map(Stop::Change);
                         return Ok(Some(error));
                     }
+                    self.hidden.push((oid, grant.hidden()));
                 }
                 let push = |event| self.outbox.push(event, size);
                 let incomplete = self.decoder.change(change, push)?;
@@ -398,6 +403,10 @@ impl Session {
         let ends_page = self.request.is_some();
         if let Some(request) = self.request.take() {
             self.push_page(request, end).await?;
+        }
+        // This must precede the commit's event. Until that event is confirmed, a successor gets these rows again.
+        for (oid, hidden) in mem::take(&mut self.hidden) {
+            self.record_omissions(oid, &hidden).await?;
         }
         if ends_page || self.decoder.count > 0 {
             let Begin { commit, time, .. } = self.decoder.transaction;

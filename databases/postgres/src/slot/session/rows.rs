@@ -16,8 +16,12 @@ use crate::slot::load::Request;
 use crate::slot::monitor::LoadProgress;
 use crate::slot::outdated;
 use crate::slot::reader::{Found, Job, estimate_rows};
-use crate::slot::record::Order;
+use crate::slot::record::{Order, Record};
 use crate::warning::{warn_once, warn_once_per};
+
+/// Unlike a renewal, an omission cannot be recorded later, so its write waits for an `install`. It does not wait for a standby.
+const OMISSION_LIMITS: &str =
+    "SET LOCAL lock_timeout = '5s'; SET LOCAL synchronous_commit = local;";
 
 impl Session {
     /// Tells the monitor which tables need a load, and warns once per table and load.
@@ -38,6 +42,47 @@ impl Session {
         self.metrics
             .send_modify(|metrics| metrics.needed_loads = needed_loads);
         Ok(())
+    }
+
+    /// Records the `hidden` columns of a table that its fingerprint expects, and that rows of the current transaction lack.
+    ///
+    /// Otherwise a successor that shows those columns would pass its checks with a copy that lacks them. Only the owner of the
+    /// publication can write the record.
+    pub(super) async fn record_omissions(
+        &mut self,
+        oid: u32,
+        hidden: &BTreeSet<u16>,
+    ) -> Result<(), Error> {
+        let publication = self.state.publication.as_ref();
+        if hidden.is_empty() || !publication.is_some_and(|publication| publication.is_own) {
+            return Ok(());
+        }
+        let Some((name, record, table)) = outdated::look_up(&self.state, oid) else {
+            return Ok(());
+        };
+        let commit = self.decoder.transaction.commit;
+        let omitted = record.new_omissions(table, hidden, commit);
+        if omitted.is_empty() {
+            return Ok(());
+        }
+        let edit = |stored: &mut Record| stored.add_omissions(table, omitted, commit);
+        let publication = self.name.publication();
+        let written = tokio::select! {
+            written = Record::update(&mut self.db, &publication, OMISSION_LIMITS, edit) => written,
+            Err(error) = keep_alive(&mut self.stream, self.reported) => return Err(error),
+        };
+        // This fails if the server has ended the connection, and the next one then records the omission.
+        self.read_state().await?;
+        match written {
+            // A refusal stops no consumer, because the slot would grow.
+            Err(error @ Error::Server { .. }) => {
+                warn_once(&format!(
+                    "cannot record that rows of table {name} lack hidden columns, so load that table once the consumer shows them: {error}"
+                ));
+                Ok(())
+            }
+            other => other,
+        }
     }
 
     /// Keeps a request for the end of its transaction, unless it is left over or forged.
@@ -141,6 +186,8 @@ impl Session {
                 None => cursor.finish_table(),
             }
             if !found.rows.is_empty() {
+                // A column may have been revoked since the check that has allowed this page.
+                self.hidden.push((table, found.hidden));
                 for (key, row) in found.rows.into_iter().flatten() {
                     let bytes = row.len();
                     self.outbox
