@@ -21,8 +21,8 @@ class LoadTest(SlotTest):
         self.assertEqual(run.wait(), status, run.messages)
         return [json.loads(line) for line in run.lines.queue]
 
-    def hold_first_page(self):
-        run = self.consume(HELD, "--max-rows=3", "--once")
+    def hold_first_page(self, *flags):
+        run = self.consume(HELD, "--max-rows=3", "--once", *flags)
         self.addCleanup((self.directory / "go").touch)
         eventually(lambda: not run.lines.empty())
         return run

@@ -262,6 +262,7 @@ class ListTest(OutdatedTest):
         tail.line()
         self.execute("REVOKE SELECT(ssn) ON events FROM reader; UPDATE events SET ssn = 'new' WHERE id = 1")
         self.assertNotIn("ssn", tail.line())
+        eventually(lambda: "omitted" in self.record())
         tail.kill()
         self.execute("GRANT SELECT(ssn) ON events TO reader")
         self.assertIn('without column "ssn"', self.probe(status=1))
@@ -276,12 +277,58 @@ class ListTest(OutdatedTest):
         self.assertEqual(summary(self.drain(CHOICE, status=1)), ["put events/1"])
         self.assert_passes()
 
-    def test_unrecorded_omission_warns_and_delivers(self):
+    def test_omission_before_the_orders_commit_costs_no_load(self):
+        self.execute("""CREATE FUNCTION wait() RETURNS event_trigger LANGUAGE plpgsql AS $$BEGIN
+                IF current_query() LIKE '%"partial"%' THEN PERFORM pg_advisory_xact_lock(1); END IF; END$$""")
+        self.order_load()
+        self.drain()
+        self.execute("CREATE EVENT TRIGGER wait ON ddl_command_start WHEN TAG IN ('COMMENT') EXECUTE FUNCTION wait()")
+        with psycopg.connect(self.url) as gate:
+            gate.execute("SELECT pg_advisory_xact_lock(1)")
+            install = self.start(KVWATCH, "install", self.url, "--slot=mail", "--load=events")
+            eventually(lambda: self.execute("SELECT true FROM pg_locks WHERE locktype = 'advisory' AND NOT granted"))
+            self.execute("UPDATE events SET ssn = 'new' WHERE id = 1")
+        self.assertEqual(install.wait(), 0)
+        self.assertEqual(summary(self.drain(CHOICE, status=1)), ["put events/1"])
+        self.assert_passes()
+
+    def test_omission_in_a_queued_table_costs_no_load(self):
+        self.execute("INSERT INTO notes SELECT generate_series(3, 9)")
+        self.load("notes")
+        run = self.hold_first_page(CHOICE)
+        self.load("events")
+        self.execute("UPDATE events SET ssn = 'new' WHERE id = 1")
+        self.assertIn("put events/1", self.finish(run, status=1))
+        self.assert_passes()
+
+    def test_omission_outlasts_a_reverted_migration(self):
+        self.execute("UPDATE events SET ssn = 'new'; ALTER TABLE events RENAME body TO text")
+        self.drain("--columns=events=text", status=1)
+        self.execute("ALTER TABLE events RENAME text TO body")
+        self.assert_fails()
+
+    def test_changes_after_a_load_use_its_rights(self):
+        self.execute("CREATE ROLE wide; GRANT SELECT ON events TO wide")
+        self.reload(CHOICE)
+        tail = self.tail(self.reader, "--slot=mail")
+        self.execute("UPDATE events SET body = 'x' WHERE id = 1")
+        eventually(lambda: "events/1" in tail.line())
+        self.execute("GRANT wide TO reader")
+        self.list_columns("--columns=events=*", "--load=events")
+        eventually(lambda: "ready" in tail.line())
+        self.execute("UPDATE events SET ssn = 'new' WHERE id = 1")
+        self.assertIn('"ssn":"new"', tail.line())
+
+    def test_change_waits_until_its_omission_is_recorded(self):
         self.execute("""CREATE FUNCTION refuse() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN RAISE disk_full; END';
             CREATE EVENT TRIGGER refuse ON ddl_command_start WHEN TAG IN ('COMMENT') EXECUTE FUNCTION refuse();
             UPDATE events SET ssn = 'new' WHERE id = 1""")
-        self.assertEqual(summary(self.drain(CHOICE, status=1)), ["put events/1"])
-        self.assertIn("cannot record that", self.messages)
+        run = self.consume("cat", CHOICE)
+        run.says("its changes wait")
+        self.assertTrue(run.lines.empty())
+        self.execute("DROP EVENT TRIGGER refuse")
+        self.assertIn("events/1", run.line())
+        self.assertIn('without column "ssn"', self.probe(status=1))
 
     def test_load_waits_for_the_listed_columns(self):
         self.reload(CHOICE)

@@ -53,7 +53,8 @@ mod plain {
         // A process that another test starts keeps the old listener until its `exec`, and `serve` would fail to bind.
         eventually("the port is free", || TcpStream::connect(address).is_err());
         let (running, stopped) = flume::bounded::<()>(0);
-        // With one worker, dropping the runtime acts like a kill. A second worker could still cancel a dropped stream.
+        // With one worker, dropping the runtime acts like a kill. A second worker could still poll the connection,
+        // and send etcdctl a cancellation.
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.worker_threads(1).enable_all().build().unwrap();
         runtime.spawn(serve(address, move |mut publisher| {

@@ -28,7 +28,7 @@
 //!   structure   the same in the records of earlier releases
 //!   renewal     accepts empty columns into fingerprints
 //!   lists       the columns that the consumer is meant to show
-//!   outdated    the tables that need a load since a migration
+//!   outdated    the tables that need a load
 //!   difference  the reason for such a load
 //! ```
 

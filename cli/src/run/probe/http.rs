@@ -73,7 +73,7 @@ fn source_problem(link: &Link) -> Option<&'static str> {
         Link::Disconnected => Some(DISCONNECTED),
         Link::Slot(monitor) if !monitor.is_connected() => Some(DISCONNECTED),
         Link::Slot(monitor) if !monitor.needed_loads().is_empty() => {
-            Some("stale: a table needs a load since a migration. The log has the command\n")
+            Some("stale: a table needs a load. The log has the command\n")
         }
         Link::Slot(monitor) => monitor.is_stale().then_some(
             "stale: the slot's stream is silent, or waits for a standby or a locked table\n",

@@ -1,6 +1,6 @@
 //! The parts of the catalog on which the copy of a table depends. A migration can change rows without any event.
 //!
-//! The order of a load records a fingerprint of the table. The copy counts as right while today's catalog matches it:
+//! The order of a load records a fingerprint of the table. The copy needs another load once today's catalog differs from it:
 //!
 //! | part | differs after |
 //! | --- | --- |

@@ -70,11 +70,7 @@ fn compare_shown(
     if numbers.is_empty() {
         return None;
     }
-    let matching = record.matching(table).ok();
-    let is_expected = |number| match (&matching, record.lists.get(&table.oid)) {
-        (Some(fingerprint), _) => fingerprint.expects(number),
-        (None, list) => list.is_none_or(|list| list.contains(&number)),
-    };
+    let is_expected = record.expectation(table);
     let mut columns = table.columns.iter();
     let odd =
         columns.find(|column| is_expected(column.number) != numbers.contains(&column.number))?;

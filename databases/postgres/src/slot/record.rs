@@ -154,36 +154,24 @@ impl Record {
         Some(Difference::NewColumn(name))
     }
 
-    fn is_omitted(&self, table: &Today, number: u16) -> bool {
+    /// Returns a test of whether a consumer must show the column with a given number.
+    pub(super) fn expectation(&self, table: &Today) -> impl Fn(u16) -> bool + use<> {
+        let matching = self.matching(table).ok();
+        let list = self.lists.get(&table.oid).cloned();
+        move |number| match &matching {
+            Some(fingerprint) => fingerprint.expects(number),
+            None => list.as_ref().is_none_or(|list| list.contains(&number)),
+        }
+    }
+
+    pub(super) fn is_omitted(&self, table: &Today, number: u16) -> bool {
         let omitted = self.omitted.get(&table.membership);
         omitted.is_some_and(|omitted| omitted.contains(&number))
     }
 
-    /// Returns the `hidden` columns whose absence from the rows of this `commit` makes the copy wrong, and is not recorded yet.
-    pub(super) fn new_omissions(
-        &self,
-        table: &Today,
-        hidden: &BTreeSet<u16>,
-        commit: u64,
-    ) -> BTreeSet<u16> {
-        // A load replaces these rows, whether it is ordered already or the table needs one.
-        if self.ordered_at(table.oid) > Some(commit) {
-            return BTreeSet::new();
-        }
-        let Ok(fingerprint) = self.matching(table) else {
-            return BTreeSet::new();
-        };
-        let is_new =
-            |number: &u16| fingerprint.expects(*number) && !self.is_omitted(table, *number);
-        hidden.iter().copied().filter(is_new).collect()
-    }
-
-    pub(super) fn add_omissions(&mut self, table: &Today, numbers: BTreeSet<u16>, commit: u64) {
-        // An `install` may have ordered a load since the caller has read the record.
-        if self.ordered_at(table.oid) <= Some(commit) {
-            let omitted = self.omitted.entry(table.membership).or_default();
-            omitted.extend(numbers);
-        }
+    pub(super) fn add_omissions(&mut self, table: &Today, numbers: BTreeSet<u16>) {
+        let omitted = self.omitted.entry(table.membership).or_default();
+        omitted.extend(numbers);
     }
 
     /// The position of the newest order that includes a table.
@@ -408,7 +396,7 @@ fn table_in(key: &str) -> &str {
     key.rsplit_once('{').map_or(key, |(table, _)| table)
 }
 
-/// Keeps two runs of `install` from overwriting each other's orders, until the transaction ends.
+/// Keeps the writers of the record from overwriting each other's changes, until the transaction ends.
 async fn lock(db: &mut Connection, publication: &str) -> Result<(), Error> {
     db.execute(&format!(
         "SELECT pg_advisory_xact_lock(hashtextextended('{publication}', 0))"

@@ -272,6 +272,7 @@ impl Session {
         self.metrics
             .send_modify(|metrics| metrics.retained_bytes = slot.retained_bytes);
         self.rights.expire(publication);
+        self.decoder.forget_grants();
         self.state = state;
         self.is_state_current = true;
         self.check_loads().await
@@ -283,7 +284,6 @@ impl Session {
         let narrowed = &self.state.narrowed_by_lists;
         self.rights.check_lists(&mut self.db, narrowed).await?;
         self.check_standby().await?;
-        self.decoder.forget_grants();
         self.visible = None;
         self.checked = Instant::now();
         self.report(true).await
@@ -395,7 +395,7 @@ impl Session {
         Ok(None)
     }
 
-    /// Returns the reason if the transaction requests a page that this consumer must not read.
+    /// Returns the reason if this consumer must not deliver the transaction.
     async fn end_transaction(&mut self, end: u64) -> Result<Option<Error>, Error> {
         if let Some(error) = self.refuse_page() {
             return Ok(Some(error));
@@ -406,7 +406,9 @@ impl Session {
         }
         // This must precede the commit's event. Until that event is confirmed, a successor gets these rows again.
         for (oid, hidden) in mem::take(&mut self.hidden) {
-            self.record_omissions(oid, &hidden).await?;
+            if let Some(error) = self.record_omissions(oid, hidden).await? {
+                return Ok(Some(error));
+            }
         }
         if ends_page || self.decoder.count > 0 {
             let Begin { commit, time, .. } = self.decoder.transaction;

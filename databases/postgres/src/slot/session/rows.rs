@@ -19,7 +19,7 @@ use crate::slot::reader::{Found, Job, estimate_rows};
 use crate::slot::record::{Order, Record};
 use crate::warning::{warn_once, warn_once_per};
 
-/// Unlike a renewal, an omission cannot be recorded later, so its write waits for an `install`. It does not wait for a standby.
+/// A consumer stops if it cannot record an omission, so that write waits for an `install`. It does not wait for a standby.
 const OMISSION_LIMITS: &str =
     "SET LOCAL lock_timeout = '5s'; SET LOCAL synchronous_commit = local;";
 
@@ -47,42 +47,53 @@ impl Session {
     /// Records the `hidden` columns of a table that its fingerprint expects, and that rows of the current transaction lack.
     ///
     /// Otherwise a successor that shows those columns would pass its checks with a copy that lacks them. Only the owner of the
-    /// publication can write the record.
+    /// publication can write the record. Returns the reason if the server refuses that write.
     pub(super) async fn record_omissions(
         &mut self,
         oid: u32,
-        hidden: &BTreeSet<u16>,
-    ) -> Result<(), Error> {
+        mut hidden: BTreeSet<u16>,
+    ) -> Result<Option<Error>, Error> {
         let publication = self.state.publication.as_ref();
         if hidden.is_empty() || !publication.is_some_and(|publication| publication.is_own) {
-            return Ok(());
+            return Ok(None);
         }
         let Some((name, record, table)) = outdated::look_up(&self.state, oid) else {
-            return Ok(());
+            return Ok(None);
         };
-        let commit = self.decoder.transaction.commit;
-        let omitted = record.new_omissions(table, hidden, commit);
-        if omitted.is_empty() {
-            return Ok(());
+        // A load that has yet to begin replaces these rows.
+        let passed = Some(self.load.passed_orders);
+        if self.load.is_queued(oid) || record.ordered_at(oid) > passed {
+            return Ok(None);
         }
-        let edit = |stored: &mut Record| stored.add_omissions(table, omitted, commit);
+        let is_expected = record.expectation(table);
+        hidden.retain(|number| is_expected(*number) && !record.is_omitted(table, *number));
+        if hidden.is_empty() {
+            return Ok(None);
+        }
+
+        let edit = |stored: &mut Record| {
+            // An `install` may have ordered a load since the last check.
+            if stored.ordered_at(oid) <= passed {
+                stored.add_omissions(table, hidden);
+            }
+        };
         let publication = self.name.publication();
         let written = tokio::select! {
             written = Record::update(&mut self.db, &publication, OMISSION_LIMITS, edit) => written,
             Err(error) = keep_alive(&mut self.stream, self.reported) => return Err(error),
         };
-        // This fails if the server has ended the connection, and the next one then records the omission.
-        self.read_state().await?;
-        match written {
-            // A refusal stops no consumer, because the slot would grow.
-            Err(error @ Error::Server { .. }) => {
-                warn_once(&format!(
-                    "cannot record that rows of table {name} lack hidden columns, so load that table once the consumer shows them: {error}"
-                ));
-                Ok(())
-            }
-            other => other,
+        if let Err(error @ Error::Server { .. }) = written {
+            return Ok(Some(Error::Table {
+                table: name.to_string(),
+                reason: format!(
+                    "its changes wait, because the consumer hides columns that the slot's record expects, and cannot note that \
+                     in the publication's comment ({error}). Allow that comment, or change the consumer's --columns or grants"
+                ),
+            }));
         }
+        written?;
+        self.read_state().await?;
+        Ok(None)
     }
 
     /// Keeps a request for the end of its transaction, unless it is left over or forged.
@@ -100,6 +111,7 @@ impl Session {
             }
             return Ok(());
         }
+        self.load.passed_orders = self.load.passed_orders.max(position);
         // The transaction is visible by now, and so is its record.
         if !self.is_state_current {
             self.read_state().await?;
