@@ -319,16 +319,14 @@ class ListTest(OutdatedTest):
         self.execute("UPDATE events SET ssn = 'new' WHERE id = 1")
         self.assertIn('"ssn":"new"', tail.line())
 
-    def test_change_waits_until_its_omission_is_recorded(self):
+    def test_unrecorded_omission_confirms_nothing(self):
         self.execute("""CREATE FUNCTION refuse() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN RAISE disk_full; END';
             CREATE EVENT TRIGGER refuse ON ddl_command_start WHEN TAG IN ('COMMENT') EXECUTE FUNCTION refuse();
             UPDATE events SET ssn = 'new' WHERE id = 1""")
         run = self.consume("cat", CHOICE)
-        run.says("its changes wait")
-        self.assertTrue(run.lines.empty())
-        self.execute("DROP EVENT TRIGGER refuse")
-        self.assertIn("events/1", run.line())
-        self.assertIn('without column "ssn"', self.probe(status=1))
+        self.assertEqual(run.wait(), 1)
+        self.assertIn("cannot note that", "".join(run.messages))
+        self.assertEqual([line["row"]["ssn"] for line in self.drain()], ["new"])
 
     def test_load_waits_for_the_listed_columns(self):
         self.reload(CHOICE)

@@ -73,7 +73,9 @@ pub(super) struct Load {
     phase: Phase,
     /// The slot's position at the start of the connection.
     start: u64,
-    /// The stream has passed each order up to this position. An order comes at its commit, so later changes can precede it.
+    /// The stream has passed each order up to this position.
+    ///
+    /// A commit's position cannot tell that. An order's position precedes the order's commit, and other commits may lie between the two.
     pub(super) passed_orders: u64,
     /// The position that the slot must not pass.
     hold: Option<u64>,

@@ -395,7 +395,7 @@ impl Session {
         Ok(None)
     }
 
-    /// Returns the reason if this consumer must not deliver the transaction.
+    /// Returns the reason if the transaction requests a page that this consumer must not read.
     async fn end_transaction(&mut self, end: u64) -> Result<Option<Error>, Error> {
         if let Some(error) = self.refuse_page() {
             return Ok(Some(error));
@@ -406,9 +406,7 @@ impl Session {
         }
         // This must precede the commit's event. Until that event is confirmed, a successor gets these rows again.
         for (oid, hidden) in mem::take(&mut self.hidden) {
-            if let Some(error) = self.record_omissions(oid, hidden).await? {
-                return Ok(Some(error));
-            }
+            self.record_omissions(oid, hidden).await?;
         }
         if ends_page || self.decoder.count > 0 {
             let Begin { commit, time, .. } = self.decoder.transaction;

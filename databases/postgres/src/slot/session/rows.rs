@@ -19,7 +19,7 @@ use crate::slot::reader::{Found, Job, estimate_rows};
 use crate::slot::record::{Order, Record};
 use crate::warning::{warn_once, warn_once_per};
 
-/// A consumer stops if it cannot record an omission, so that write waits for an `install`. It does not wait for a standby.
+/// A consumer ends if it cannot record an omission, so that write waits for an `install`. It does not wait for a standby.
 const OMISSION_LIMITS: &str =
     "SET LOCAL lock_timeout = '5s'; SET LOCAL synchronous_commit = local;";
 
@@ -47,28 +47,28 @@ impl Session {
     /// Records the `hidden` columns of a table that its fingerprint expects, and that rows of the current transaction lack.
     ///
     /// Otherwise a successor that shows those columns would pass its checks with a copy that lacks them. Only the owner of the
-    /// publication can write the record. Returns the reason if the server refuses that write.
+    /// publication can write the record.
     pub(super) async fn record_omissions(
         &mut self,
         oid: u32,
         mut hidden: BTreeSet<u16>,
-    ) -> Result<Option<Error>, Error> {
+    ) -> Result<(), Error> {
         let publication = self.state.publication.as_ref();
         if hidden.is_empty() || !publication.is_some_and(|publication| publication.is_own) {
-            return Ok(None);
+            return Ok(());
         }
         let Some((name, record, table)) = outdated::look_up(&self.state, oid) else {
-            return Ok(None);
+            return Ok(());
         };
         // A load that has yet to begin replaces these rows.
         let passed = Some(self.load.passed_orders);
         if self.load.is_queued(oid) || record.ordered_at(oid) > passed {
-            return Ok(None);
+            return Ok(());
         }
         let is_expected = record.expectation(table);
         hidden.retain(|number| is_expected(*number) && !record.is_omitted(table, *number));
         if hidden.is_empty() {
-            return Ok(None);
+            return Ok(());
         }
 
         let edit = |stored: &mut Record| {
@@ -82,18 +82,17 @@ impl Session {
             written = Record::update(&mut self.db, &publication, OMISSION_LIMITS, edit) => written,
             Err(error) = keep_alive(&mut self.stream, self.reported) => return Err(error),
         };
-        if let Err(error @ Error::Server { .. }) = written {
-            return Ok(Some(Error::Table {
-                table: name.to_string(),
-                reason: format!(
-                    "its changes wait, because the consumer hides columns that the slot's record expects, and cannot note that \
-                     in the publication's comment ({error}). Allow that comment, or change the consumer's --columns or grants"
-                ),
-            }));
-        }
-        written?;
+        // This fails if the server has ended the connection, which is no refusal.
         self.read_state().await?;
-        Ok(None)
+        match written {
+            // The error is final, because each retry would repeat the lines that are not confirmed.
+            Err(error @ Error::Server { .. }) => Err(Error::invalid(format!(
+                "the consumer hides columns of table {name} that the slot's record expects, and cannot note that in the comment of \
+                 publication {publication} ({error}). If it should hide them, run the `install --columns` that its warning prints. \
+                 Otherwise, change its --columns or grants. Then restart it"
+            ))),
+            other => other,
+        }
     }
 
     /// Keeps a request for the end of its transaction, unless it is left over or forged.
