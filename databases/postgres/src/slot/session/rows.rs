@@ -19,7 +19,7 @@ use crate::slot::reader::{Found, Job, estimate_rows};
 use crate::slot::record::{Order, Record};
 use crate::warning::{warn_once, warn_once_per};
 
-/// A consumer ends if it cannot record an omission, so that write waits for an `install`. It does not wait for a standby.
+/// A consumer ends if it cannot record an omission, so the write waits up to 5 seconds for an `install`. It does not wait for a standby.
 const OMISSION_LIMITS: &str =
     "SET LOCAL lock_timeout = '5s'; SET LOCAL synchronous_commit = local;";
 
@@ -82,14 +82,14 @@ impl Session {
             written = Record::update(&mut self.db, &publication, OMISSION_LIMITS, edit) => written,
             Err(error) = keep_alive(&mut self.stream, self.reported) => return Err(error),
         };
-        // This fails if the server has ended the connection, which is no refusal.
+        // If the server has ended the connection, this returns an error that the caller may retry.
         self.read_state().await?;
         match written {
             // The error is final, because each retry would repeat the lines that are not confirmed.
             Err(error @ Error::Server { .. }) => Err(Error::invalid(format!(
                 "the consumer hides columns of table {name} that the slot's record expects, and cannot note that in the comment of \
-                 publication {publication} ({error}). If it should hide them, run the `install --columns` that its warning prints. \
-                 Otherwise, change its --columns or grants. Then restart it"
+                 publication {publication} ({error}). Allow that comment, or change the consumer's --columns or grants to show \
+                 those columns. Then restart the consumer"
             ))),
             other => other,
         }
