@@ -75,7 +75,7 @@ pub(super) struct Load {
     start: u64,
     /// The stream has passed each order up to this position.
     ///
-    /// A commit's position cannot tell that. An order's position precedes the order's commit, and other commits may lie between the two.
+    /// The stream delivers an order only at its commit, so a change can have a higher position than an order and still arrive first.
     pub(super) passed_orders: u64,
     /// The position that the slot must not pass.
     hold: Option<u64>,

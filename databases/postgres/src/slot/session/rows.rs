@@ -88,8 +88,8 @@ impl Session {
             // The error is final, because each retry would repeat the lines that are not confirmed.
             Err(error @ Error::Server { .. }) => Err(Error::invalid(format!(
                 "the consumer hides columns of table {name} that the slot's record expects, and cannot note that in the comment of \
-                 publication {publication} ({error}). Remove that obstacle, and restart the consumer. Its warning names a \
-                 hidden column, and the `install --columns` to run if that column should stay hidden"
+                 publication {publication} ({error}). Remove the cause, and restart the consumer. If those columns should stay \
+                 hidden, also run the `install --columns` from the earlier warning about this table"
             ))),
             other => other,
         }
