@@ -12,6 +12,7 @@ from test_probe import Probed
 from test_slot_reload import ReloadTest
 
 CHOICE = "--columns=events=body"
+ALL = "--columns=events=*"
 
 
 class OutdatedTest(ReloadTest):
@@ -272,12 +273,14 @@ class ListTest(OutdatedTest):
         self.assert_passes()
 
     def test_omission_before_the_order_costs_no_load(self):
+        self.list_columns(ALL)
         self.execute("UPDATE events SET ssn = 'new' WHERE id = 1")
         self.load("events")
         self.assertEqual(summary(self.drain(CHOICE, status=1)), ["put events/1"])
         self.assert_passes()
 
     def test_omission_before_the_orders_commit_costs_no_load(self):
+        self.list_columns(ALL)
         self.execute("""CREATE FUNCTION wait() RETURNS event_trigger LANGUAGE plpgsql AS $$BEGIN
                 IF current_query() LIKE '%"partial"%' THEN PERFORM pg_advisory_xact_lock(1); END IF; END$$""")
         self.order_load()
@@ -293,6 +296,7 @@ class ListTest(OutdatedTest):
         self.assert_passes()
 
     def test_omission_in_a_queued_table_costs_no_load(self):
+        self.list_columns(ALL)
         self.execute("INSERT INTO notes SELECT generate_series(3, 9)")
         self.load("notes")
         run = self.hold_first_page(CHOICE)
@@ -314,19 +318,43 @@ class ListTest(OutdatedTest):
         self.execute("UPDATE events SET body = 'x' WHERE id = 1")
         eventually(lambda: "events/1" in tail.line())
         self.execute("GRANT wide TO reader")
-        self.list_columns("--columns=events=*", "--load=events")
+        self.list_columns(ALL, "--load=events")
         eventually(lambda: "ready" in tail.line())
         self.execute("UPDATE events SET ssn = 'new' WHERE id = 1")
         self.assertIn('"ssn":"new"', tail.line())
 
-    def test_unrecorded_omission_confirms_nothing(self):
+    def test_omitted_empty_column_costs_no_load(self):
+        named = f"{CHOICE},ssn"
+        self.execute("ALTER TABLE events ADD lang text")
+        self.install()
+        for deliver_rows in [lambda: self.execute("UPDATE events SET body = 'x'"), lambda: self.load("events")]:
+            deliver_rows()
+            self.assertEqual(sum("row" in line for line in self.drain(named, status=1)), 10)
+            self.assert_passes(f"{named},lang")
+
+        self.execute("UPDATE events SET lang = 'en' WHERE id = 1")
+        self.drain(named, status=1)
+        self.assert_fails(f"{named},lang")
+
+    def test_refused_omission_is_delivered_and_recorded_later(self):
         self.execute("""CREATE FUNCTION refuse() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN RAISE disk_full; END';
-            CREATE EVENT TRIGGER refuse ON ddl_command_start WHEN TAG IN ('COMMENT') EXECUTE FUNCTION refuse();
-            UPDATE events SET ssn = 'new' WHERE id = 1""")
+            CREATE EVENT TRIGGER refuse ON ddl_command_start WHEN TAG IN ('COMMENT') EXECUTE FUNCTION refuse()""")
+        end = self.execute("UPDATE events SET ssn = 'new' WHERE id = 1 RETURNING pg_current_wal_insert_lsn()")
         run = self.consume("cat", CHOICE)
-        self.assertEqual(run.wait(), 1)
-        self.assertIn("cannot note that", "".join(run.messages))
-        self.assertEqual([line["row"]["ssn"] for line in self.drain()], ["new"])
+        run.says("cannot record that")
+        eventually(lambda: self.slot(f"confirmed_flush_lsn > '{end}'"))
+        self.execute("DROP EVENT TRIGGER refuse")
+        eventually(lambda: "omitted" in self.record())
+        run.terminate()
+        self.assert_fails()
+
+    def test_omission_outlasts_a_terminated_connection(self):
+        self.execute("""CREATE SEQUENCE attempts; CREATE FUNCTION quit() RETURNS event_trigger LANGUAGE plpgsql AS $$BEGIN
+                IF nextval('public.attempts') = 1 THEN PERFORM pg_terminate_backend(pg_backend_pid()), pg_sleep(60); END IF; END$$;
+            CREATE EVENT TRIGGER quit ON ddl_command_start WHEN TAG IN ('COMMENT') EXECUTE FUNCTION quit();
+            UPDATE events SET ssn = 'new' WHERE id = 1""")
+        self.consume("cat", CHOICE)
+        eventually(lambda: "omitted" in self.record())
 
     def test_load_waits_for_the_listed_columns(self):
         self.reload(CHOICE)
@@ -341,18 +369,21 @@ class ListTest(OutdatedTest):
 
     def test_load_waits_after_a_cleared_list(self):
         self.reload(CHOICE)
-        self.list_columns("--columns=events=*", "--load=events")
+        self.list_columns(ALL, "--load=events")
         self.assertEqual(self.drain(CHOICE, status=1), [])
         self.assertIn("secret", str(self.drain()))
 
-    def test_load_waits_without_a_list(self):
-        for flags, url in [([CHOICE], self.url), ([], self.reader)]:
+    def test_load_without_a_list_is_delivered(self):
+        for flags, url in [([], self.reader), ([CHOICE], self.url)]:
             self.order_load()
-            self.assertEqual(self.drain(*flags, url=url, status=1), [])
-            self.assertIn("its load waits", self.messages)
-            self.assertEqual([line["row"]["ssn"] for line in self.drain() if "row" in line], ["secret"] * 10)
+            lines = self.drain(*flags, url=url, status=1)
+            self.assertEqual([list(line["row"]) for line in lines if "row" in line], [["id", "body"]] * 10)
+            self.assertIn('hides column "ssn"', self.messages)
+        self.assert_fails()
+        self.assertIn('without column "ssn"', self.messages)
 
     def test_printed_list_lets_the_load_begin(self):
+        self.list_columns(ALL)
         self.order_load()
         self.drain(CHOICE, status=1)
         self.run_printed(self.messages)
@@ -361,6 +392,7 @@ class ListTest(OutdatedTest):
         self.assertEqual({tuple(line["row"]) for line in lines if "row" in line}, {("id", "body")})
 
     def test_waiting_load_repeats_nothing(self):
+        self.list_columns(ALL)
         self.load("notes")
         self.load("events")
         self.configure("log_statement", "all")
@@ -372,7 +404,7 @@ class ListTest(OutdatedTest):
 
     def test_only_the_owner_clears_a_list(self):
         self.reload(CHOICE)
-        self.assertIn("as role postgres", self.list_columns("--columns=events=*", url=self.reader, status=1))
+        self.assertIn("as role postgres", self.list_columns(ALL, url=self.reader, status=1))
 
     def test_unmet_list_delays_no_other_load(self):
         self.reload(CHOICE)

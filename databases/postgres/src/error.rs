@@ -17,8 +17,7 @@ use kvwatch::{BuildError, WatchError};
 pub enum Error {
     /// The connection string, a `PG` variable, a file that they name, or the name of a table cannot be used. A slot's
     /// consumer also ends with this if only a column list hides a column, or if another column takes a chosen name, because
-    /// a retry could show that column. It also does so if it hides a column that the slot's record expects, and the server refuses
-    /// to record that, because each retry would repeat events.
+    /// a retry could show that column.
     #[error("{reason}")]
     Invalid {
         /// The cause and its remedy.

@@ -28,6 +28,7 @@
 //!   structure   the same in the records of earlier releases
 //!   renewal     accepts empty columns into fingerprints
 //!   lists       the columns that the consumer is meant to show
+//!   omissions   the expected columns that delivered rows have lacked
 //!   outdated    the tables that need a load
 //!   difference  the reason for such a load
 //! ```
@@ -48,6 +49,7 @@ mod layout;
 mod lists;
 mod load;
 mod monitor;
+mod omissions;
 mod outbox;
 mod outdated;
 mod reader;
@@ -136,7 +138,8 @@ impl Slot {
     ///
     /// The consumer gets [`Reset`](SlotEvent::Reset), each row as [`State`](SlotEvent::State), and [`Ready`](SlotEvent::Ready). The rows
     /// come in pages, between the changes. Each page is a transaction, and must be confirmed before the next one comes.
-    /// If the consumer hides columns, give `install` the same `table_columns`. Otherwise the consumer stops before the load.
+    /// If the consumer hides columns, give `install` the same `table_columns`. Otherwise the table still
+    /// [needs a load](SlotMonitor::needed_loads) afterwards.
     pub fn with_state(mut self, wants_state: bool) -> Self {
         self.wishes.wants_state = wants_state;
         self

@@ -50,7 +50,8 @@ impl Difference {
                  hides it, run the command that the consumer prints instead"
             }
             Self::Omitted(_) => {
-                ". If the consumer should keep hiding that column, run the command that the consumer prints instead"
+                ". If that column is still empty, it is enough to let the consumer show it. If the consumer should keep hiding \
+                 it, run the command that the consumer prints instead"
             }
             _ => "",
         };

@@ -27,7 +27,10 @@ pub(super) fn find(state: &State, slot: &SlotName, rights: Option<&Rights>) -> V
     state.members().iter().filter_map(advise).collect()
 }
 
-/// Fails if the consumer shows other columns of the table with this `oid` than the record expects.
+/// Fails if the consumer shows other columns of the table with this `oid` than `install --columns` has stated.
+///
+/// After `install --columns` with `--load`, the earlier consumer may still run. Its load would be in vain, and unless it owns the
+/// publication, its successor would pass the checks with a copy that lacks the new columns.
 pub(super) fn allow_load(
     state: &State,
     oid: u32,
@@ -37,6 +40,9 @@ pub(super) fn allow_load(
     let Some((name, record, table)) = look_up(state, oid) else {
         return Ok(());
     };
+    if !record.has_stated_columns(oid) {
+        return Ok(());
+    }
     match compare_shown(record, table, &name, slot, rights) {
         None => Ok(()),
         Some(advice) => Err(Error::Table {
@@ -62,8 +68,10 @@ fn compare_shown(
     rights: &Rights,
 ) -> Option<String> {
     let chosen = rights.columns(table.oid, name);
-    let readable = table.columns.iter().filter(|column| column.is_readable);
-    let shown = readable.filter(|column| column.is_primary || chosen.contains(&column.name));
+    let shown = table
+        .columns
+        .iter()
+        .filter(|column| column.is_shown(chosen));
     let (numbers, names): (BTreeSet<u16>, Vec<&str>) =
         shown.map(|column| (column.number, &*column.name)).unzip();
     // Without any right to the table, a consumer delivers nothing of it.

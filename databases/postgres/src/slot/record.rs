@@ -79,6 +79,9 @@ pub(super) struct Record {
     /// The numbers of the columns that the consumer shows, by the table's oid. Without a list, it shows all.
     #[serde(default)]
     pub(super) lists: BTreeMap<u32, BTreeSet<u16>>,
+    /// The oids of the tables for which `install --columns` has ever named all columns, as `*`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    starred: BTreeSet<u32>,
     /// The numbers of the expected columns that delivered rows have lacked since the table's load, by its membership.
     ///
     /// They are no part of the fingerprint, because a concurrent renewal would overwrite them there.
@@ -169,9 +172,20 @@ impl Record {
         omitted.is_some_and(|omitted| omitted.contains(&number))
     }
 
-    pub(super) fn add_omissions(&mut self, table: &Today, numbers: BTreeSet<u16>) {
+    pub(super) fn add_omission(&mut self, table: &Today, number: u16) {
         let omitted = self.omitted.entry(table.membership).or_default();
-        omitted.extend(numbers);
+        omitted.insert(number);
+    }
+
+    pub(super) fn remove_omission(&mut self, table: &Today, number: u16) {
+        if let Some(omitted) = self.omitted.get_mut(&table.membership) {
+            omitted.remove(&number);
+        }
+    }
+
+    /// Whether `install --columns` has stated the columns that the consumer shows of the table with this `oid`.
+    pub(super) fn has_stated_columns(&self, oid: u32) -> bool {
+        self.lists.contains_key(&oid) || self.starred.contains(&oid)
     }
 
     /// The position of the newest order that includes a table.
@@ -276,6 +290,9 @@ impl Record {
         list: Option<&BTreeSet<u16>>,
         table: Option<&Today>,
     ) {
+        if list.is_none() {
+            self.starred.insert(oid);
+        }
         if self.lists.get(&oid) == list {
             return;
         }
@@ -362,9 +379,9 @@ impl Record {
         stored
             .fingerprints
             .retain(|membership, _| current.tables.contains_key(membership));
-        stored
-            .lists
-            .retain(|table, _| current.oids.values().any(|oid| oid == table));
+        let is_member = |table: &u32| current.oids.values().any(|oid| oid == table);
+        stored.lists.retain(|table, _| is_member(table));
+        stored.starred.retain(is_member);
         Ok(Self {
             xmin: current.xmin,
             tables: current.tables,

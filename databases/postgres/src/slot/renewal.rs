@@ -17,8 +17,6 @@ use crate::error::Error;
 use crate::upkeep::LOCK_TIMEOUT;
 use crate::warning::warn_once;
 
-const LOCK_NOT_AVAILABLE: &str = "55P03";
-
 /// The settings of a renewal's statements.
 pub(super) struct Limits {
     search: &'static str,
@@ -31,7 +29,7 @@ impl Limits {
         write: LOCK_TIMEOUT,
     };
     /// A consumer delivers nothing meanwhile, so it must not wait long for a table, a lock or a standby.
-    const CONSUMER: Self = Self {
+    pub(super) const CONSUMER: Self = Self {
         search: "SET LOCAL statement_timeout = '2s';",
         write: "SET LOCAL lock_timeout = '100ms'; SET LOCAL synchronous_commit = local;",
     };
@@ -88,7 +86,7 @@ pub(super) async fn renew(
 }
 
 /// Whether a search proves that a column is `NULL` in every row. A time limit or a missing right can prevent that.
-async fn is_empty(
+pub(super) async fn is_empty(
     db: &mut Connection,
     table: &Name,
     column: &Column,
@@ -119,41 +117,27 @@ async fn is_empty(
 
 /// The pace of a consumer's renewals. It tries at once after each migration, and ever more rarely while the catalog stays the same.
 #[derive(Default)]
-pub(super) struct Renewals {
+pub(super) struct Pace {
     /// The fingerprints of all columns of all tables, at the last check.
     catalog: Vec<Fingerprint>,
     /// The number of checks that have found this catalog.
     checks: u32,
 }
 
-impl Renewals {
-    /// A refusal stops no consumer, because the slot would grow.
-    pub(super) async fn run(
-        &mut self,
-        db: &mut Connection,
-        slot: &SlotName,
-        publication: &mut Publication,
-    ) -> Result<(), Error> {
+impl Pace {
+    /// Counts a check, and returns whether it should renew the record.
+    pub(super) fn count_check(&mut self, publication: &Publication) -> bool {
         let catalog = Vec::from_iter(publication.tables.values().map(Fingerprint::from_table));
         if catalog != self.catalog {
             *self = Self { catalog, checks: 0 };
         }
         self.checks = self.checks.wrapping_add(1);
         // A search delays the changes, and the server logs each refusal, so the pauses double up to about a minute.
-        let is_due = self.checks.is_power_of_two() || self.checks.is_multiple_of(64);
-        if !publication.is_own || !is_due {
-            return Ok(());
-        }
-        match renew(db, slot, publication, &Limits::CONSUMER).await {
-            // An `install` holds the lock briefly.
-            Err(error) if error.code() == LOCK_NOT_AVAILABLE => Ok(()),
-            Err(error @ Error::Server { .. }) => {
-                warn_once(&format!(
-                    "cannot record the columns of slot {slot}, so a migration may need a load that it would not need otherwise: {error}"
-                ));
-                Ok(())
-            }
-            other => other,
-        }
+        self.checks.is_power_of_two() || self.checks.is_multiple_of(64)
+    }
+
+    /// Makes the next check renew the record.
+    pub(super) fn restart(&mut self) {
+        self.checks = 0;
     }
 }

@@ -23,11 +23,12 @@ use super::decoder::{Decoder, Described};
 use super::event::SlotEvent;
 use super::load::{Load, Request};
 use super::monitor::{Metrics, SlotMonitor};
+use super::omissions::Omissions;
 use super::outbox::{Batch, Outbox};
 use super::outdated;
 use super::reader::Reader;
 use super::record::Order;
-use super::renewal::Renewals;
+use super::renewal::Pace;
 use super::retention::{after_freeing, free_log, warn_near_limit};
 use super::rights::Rights;
 use super::standby;
@@ -89,7 +90,8 @@ pub(super) struct Session {
     has_state: bool,
     load: Load,
     reader: Reader,
-    renewals: Renewals,
+    pace: Pace,
+    omissions: Omissions,
     page_rows: usize,
     metrics: watch::Sender<Metrics>,
     stopped_at: Arc<Mutex<Option<Stop>>>,
@@ -163,7 +165,8 @@ impl Session {
             has_state,
             load: Load::new(position),
             reader: Reader::default(),
-            renewals: Renewals::default(),
+            pace: Pace::default(),
+            omissions: Omissions::default(),
             page_rows: options.page_rows,
             metrics: watch::Sender::new(Metrics {
                 retained_bytes: slot.retained_bytes,
@@ -405,9 +408,7 @@ impl Session {
             self.push_page(request, end).await?;
         }
         // This must precede the commit's event. Until that event is confirmed, a successor gets these rows again.
-        for (oid, hidden) in mem::take(&mut self.hidden) {
-            self.record_omissions(oid, hidden).await?;
-        }
+        self.record_omissions().await?;
         if ends_page || self.decoder.count > 0 {
             let Begin { commit, time, .. } = self.decoder.transaction;
             self.outbox.push_commit(

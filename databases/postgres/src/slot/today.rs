@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Deserialize;
 
 use crate::catalog::PREAMBLE;
+use crate::catalog::choice::Columns;
 use crate::catalog::key::{Preference, key_index};
 use crate::connection::wire::Connection;
 use crate::error::Error;
@@ -50,9 +51,9 @@ pub(super) struct Column {
     pub(super) xmin: u32,
     /// A hash of each label of its enum, with that label's oid.
     pub(super) labels: BTreeSet<i32>,
-    pub(super) is_primary: bool,
+    is_primary: bool,
     /// Whether this role may read it.
-    pub(super) is_readable: bool,
+    is_readable: bool,
     /// Only a record of an earlier release needs this.
     #[serde(default)]
     pub(super) old: OldColumn,
@@ -66,6 +67,13 @@ pub(super) struct OldColumn {
     pub(super) hash_so_far: i64,
     /// Whether the last migration of an unpartitioned table has added it, without a default for old rows.
     pub(super) is_just_added: bool,
+}
+
+impl Column {
+    /// Whether a consumer with this role and these `chosen` columns shows it. A choice cannot hide the primary key.
+    pub(super) fn is_shown(&self, chosen: &Columns) -> bool {
+        self.is_readable && (self.is_primary || chosen.contains(&self.name))
+    }
 }
 
 impl Today {

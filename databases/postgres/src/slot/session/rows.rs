@@ -14,26 +14,19 @@ use crate::slot::cursor::{Cursor, Step};
 use crate::slot::event::SlotEvent;
 use crate::slot::load::Request;
 use crate::slot::monitor::LoadProgress;
+use crate::slot::omissions::accept_empty;
 use crate::slot::outdated;
 use crate::slot::reader::{Found, Job, estimate_rows};
-use crate::slot::record::{Order, Record};
+use crate::slot::record::Order;
+use crate::slot::renewal::{Limits, renew};
 use crate::warning::{warn_once, warn_once_per};
 
-/// A consumer ends if it cannot record an omission, so the write waits up to 5 seconds for an `install`. It does not wait for a standby.
-const OMISSION_LIMITS: &str =
-    "SET LOCAL lock_timeout = '5s'; SET LOCAL synchronous_commit = local;";
+const LOCK_NOT_AVAILABLE: &str = "55P03";
 
 impl Session {
     /// Tells the monitor which tables need a load, and warns once per table and load.
     pub(super) async fn check_loads(&mut self) -> Result<(), Error> {
-        let Some(publication) = &mut self.state.publication else {
-            return Ok(());
-        };
-        // The searches of many tables can take longer than `wal_sender_timeout`.
-        tokio::select! {
-            renewed = self.renewals.run(&mut self.db, &self.name, publication) => renewed?,
-            Err(error) = keep_alive(&mut self.stream, self.reported) => return Err(error),
-        }
+        self.renew_record().await?;
         let mut needed_loads = Vec::new();
         for (order, advice) in outdated::find(&self.state, &self.name, Some(&self.rights)) {
             warn_once_per(order, &advice);
@@ -44,55 +37,56 @@ impl Session {
         Ok(())
     }
 
-    /// Records the `hidden` columns of a table that its fingerprint expects, and that rows of the current transaction lack.
-    ///
-    /// Otherwise a successor that shows those columns would pass its checks with a copy that lacks them. Only the owner of the
-    /// publication can write the record.
-    pub(super) async fn record_omissions(
-        &mut self,
-        oid: u32,
-        mut hidden: BTreeSet<u16>,
-    ) -> Result<(), Error> {
-        let publication = self.state.publication.as_ref();
-        if hidden.is_empty() || !publication.is_some_and(|publication| publication.is_own) {
-            return Ok(());
-        }
-        let Some((name, record, table)) = outdated::look_up(&self.state, oid) else {
+    /// Updates the omissions and the fingerprints in the record, if that is due. A refusal stops no consumer, because the slot would grow.
+    async fn renew_record(&mut self) -> Result<(), Error> {
+        let Some(publication) = &mut self.state.publication else {
             return Ok(());
         };
-        // A load that has yet to begin replaces these rows.
-        let passed = Some(self.load.passed_orders);
-        if self.load.is_queued(oid) || record.ordered_at(oid) > passed {
+        if !publication.is_own || !self.pace.count_check(publication) {
             return Ok(());
         }
-        let is_expected = record.expectation(table);
-        hidden.retain(|number| is_expected(*number) && !record.is_omitted(table, *number));
-        if hidden.is_empty() {
-            return Ok(());
-        }
-
-        let edit = |stored: &mut Record| {
-            // An `install` may have ordered a load since the last check.
-            if stored.ordered_at(oid) <= passed {
-                stored.add_omissions(table, hidden);
-            }
+        let db = &mut self.db;
+        let slot = &self.name;
+        let write = async {
+            self.omissions.record(db, slot, publication).await?;
+            accept_empty(db, slot, publication, &self.rights).await?;
+            renew(db, slot, publication, &Limits::CONSUMER).await
         };
-        let publication = self.name.publication();
+        // The searches of many tables can take longer than `wal_sender_timeout`.
         let written = tokio::select! {
-            written = Record::update(&mut self.db, &publication, OMISSION_LIMITS, edit) => written,
+            written = write => written,
             Err(error) = keep_alive(&mut self.stream, self.reported) => return Err(error),
         };
-        // If the server has ended the connection, this returns an error that the caller may retry.
-        self.read_state().await?;
         match written {
-            // The error is final, because each retry would repeat the lines that are not confirmed.
-            Err(error @ Error::Server { .. }) => Err(Error::invalid(format!(
-                "the consumer hides columns of table {name} that the slot's record expects, and cannot note that in the comment of \
-                 publication {publication} ({error}). Remove the cause, and restart the consumer. If those columns should stay \
-                 hidden, also run the `install --columns` from the earlier warning about this table"
-            ))),
-            other => other,
+            Err(error @ Error::Server { .. }) if !self.omissions.is_empty() => {
+                // If the error has ended the connection, the rows must stay unconfirmed, so that the next connection records them.
+                self.db.execute("SELECT").await?;
+                warn_once(&format!(
+                    "the consumer hides columns that slot {slot} expects, and cannot record that ({error}). If you show those \
+                     columns later, order a load of their table, even if the checks pass"
+                ));
+            }
+            // An `install` holds the lock briefly.
+            Err(error) if error.code() == LOCK_NOT_AVAILABLE => {}
+            Err(error @ Error::Server { .. }) => warn_once(&format!(
+                "cannot record the columns of slot {slot}, so a migration may need a load that it would not need otherwise: {error}"
+            )),
+            other => return other,
         }
+        Ok(())
+    }
+
+    /// Records the expected columns that rows of the current transaction lack.
+    pub(super) async fn record_omissions(&mut self) -> Result<(), Error> {
+        let mut is_new = false;
+        for (oid, hidden) in self.hidden.drain(..) {
+            is_new |= self.omissions.note(&self.state, &self.load, oid, &hidden);
+        }
+        if is_new {
+            self.pace.restart();
+            self.read_state().await?;
+        }
+        Ok(())
     }
 
     /// Keeps a request for the end of its transaction, unless it is left over or forged.
@@ -128,9 +122,7 @@ impl Session {
         Ok(())
     }
 
-    /// Returns an error if the current transaction requests a page, and the consumer hides a fingerprinted column of a table in that load.
-    ///
-    /// If this consumer did the load, a successor that shows the column would pass its checks with a copy that lacks it.
+    /// Returns an error if the current transaction requests a page, and the consumer [must not load](outdated::allow_load) a table of that load.
     pub(super) fn refuse_page(&self) -> Option<Error> {
         let cursor = match self.request.as_ref()? {
             Request::First => &Cursor::default(),
