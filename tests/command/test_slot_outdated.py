@@ -343,6 +343,9 @@ class ListTest(OutdatedTest):
         run = self.consume("cat", CHOICE)
         run.says("cannot record that")
         eventually(lambda: self.slot(f"confirmed_flush_lsn > '{end}'"))
+        process = self.slot("active_pid")
+        self.execute(f"SELECT pg_terminate_backend({process})")
+        eventually(lambda: self.slot("active_pid") not in (None, process))
         self.execute("DROP EVENT TRIGGER refuse")
         eventually(lambda: "omitted" in self.record())
         run.terminate()
@@ -355,6 +358,27 @@ class ListTest(OutdatedTest):
             UPDATE events SET ssn = 'new' WHERE id = 1""")
         self.consume("cat", CHOICE)
         eventually(lambda: "omitted" in self.record())
+
+    def test_other_role_with_fixed_columns_needs_a_list(self):
+        for grant, flags in [("SELECT(ssn)", []), ("SELECT", [f"{CHOICE},ssn"])]:
+            self.execute(f"GRANT {grant} ON events TO reader")
+            self.list_columns(ALL, "--load=events")
+            self.drain(*flags, url=self.reader, status=1)
+            self.assertIn("would hide a new column", self.messages)
+            self.run_printed(self.messages)
+            self.assert_passes(*flags, url=self.reader)
+
+        self.execute("ALTER TABLE events ADD lang text")
+        self.install()
+        self.execute("UPDATE events SET lang = 'en'")
+        self.assert_passes(f"{CHOICE},ssn", url=self.reader)
+        self.assertIn("--load public.events", self.refusal(url=self.reader))
+
+    def test_printed_list_suits_grants_of_all_columns(self):
+        self.reload(CHOICE)
+        self.execute("GRANT SELECT(ssn) ON events TO reader")
+        self.run_printed(self.refusal(url=self.reader))
+        self.assert_passes(url=self.reader)
 
     def test_load_waits_for_the_listed_columns(self):
         self.reload(CHOICE)
@@ -403,6 +427,7 @@ class ListTest(OutdatedTest):
         self.assertEqual(summary(map(json.loads, run.lines.queue)).count("truncate notes"), 1)
 
     def test_only_the_owner_clears_a_list(self):
+        self.assertIn("as role postgres", self.list_columns(ALL, url=self.reader, status=1))
         self.reload(CHOICE)
         self.assertIn("as role postgres", self.list_columns(ALL, url=self.reader, status=1))
 

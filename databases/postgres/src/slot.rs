@@ -72,6 +72,7 @@ pub use self::consumer::Consumer;
 pub use self::event::SlotEvent;
 use self::install::Wishes;
 pub use self::monitor::{LoadProgress, SlotMonitor};
+use self::omissions::Omissions;
 use self::record::Record;
 use self::session::Options;
 use self::state::SlotName;
@@ -123,6 +124,7 @@ impl Slot {
                 former_names: Vec::new(),
                 first_numbers: Arc::default(),
                 stopped_at: Arc::default(),
+                omissions: Omissions::default(),
             },
         })
     }
@@ -138,8 +140,8 @@ impl Slot {
     ///
     /// The consumer gets [`Reset`](SlotEvent::Reset), each row as [`State`](SlotEvent::State), and [`Ready`](SlotEvent::Ready). The rows
     /// come in pages, between the changes. Each page is a transaction, and must be confirmed before the next one comes.
-    /// If the consumer hides columns, give `install` the same `table_columns`. Otherwise the table still
-    /// [needs a load](SlotMonitor::needed_loads) afterwards.
+    /// If the consumer has `table_columns` or column grants, give `install` those columns. Otherwise the table may still
+    /// [need a load](SlotMonitor::needed_loads) afterwards.
     pub fn with_state(mut self, wants_state: bool) -> Self {
         self.wishes.wants_state = wants_state;
         self

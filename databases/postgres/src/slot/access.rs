@@ -140,9 +140,8 @@ impl Access {
         list: &RecordedList,
         slot: &SlotName,
     ) -> Result<(), Error> {
-        let published = Vec::from_iter(self.stored().filter(|column| column.is_published));
-        let mut shown = published.clone();
-        shown.retain(|column| self.shows(column, table.chosen));
+        let published = self.stored().filter(|column| column.is_published);
+        let shown = Vec::from_iter(published.filter(|column| self.shows(column, table.chosen)));
         let Some(unlisted) = shown
             .iter()
             .find(|column| !list.numbers.contains(&column.number))
@@ -152,7 +151,7 @@ impl Access {
         let shown = Shown {
             table: table.name,
             names: shown.iter().map(|column| &*column.name).collect(),
-            is_all: *table.chosen == Columns::All && shown.len() == published.len(),
+            is_all: *table.chosen == Columns::All && self.hides_nothing(),
         };
         Err(Error::Table {
             table: table.name.to_string(),

@@ -50,8 +50,8 @@ impl Difference {
                  hides it, run the command that the consumer prints instead"
             }
             Self::Omitted(_) => {
-                ". If that column is still empty, it is enough to let the consumer show it. If the consumer should keep hiding \
-                 it, run the command that the consumer prints instead"
+                ". If that column is still empty, it may be enough to let a consumer that owns the publication show it. If the \
+                 consumer should keep hiding it, run the command that the consumer prints instead"
             }
             _ => "",
         };

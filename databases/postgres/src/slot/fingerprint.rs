@@ -61,10 +61,6 @@ impl Fingerprint {
         fingerprint
     }
 
-    pub(super) fn from_table(table: &Today) -> Self {
-        Self::new(table, None, Origin::Load)
-    }
-
     pub(super) fn cover(&mut self, column: &Column) {
         self.columns
             .insert(column.number, (column.hash, column.xmin));

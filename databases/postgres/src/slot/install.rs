@@ -394,9 +394,12 @@ impl Installer {
                 self.ask_owner("the slot is installed, but its publication has yet to record that")
             );
         }
-        let recorded = |oid| publication.record()?.lists.get(oid);
-        let mut lists = self.lists.iter();
-        if lists.any(|(oid, list)| recorded(oid) != list.as_ref()) {
+        let is_recorded = |(oid, list): (&u32, &Option<_>)| {
+            publication.record().is_some_and(|record| {
+                record.has_stated_columns(*oid) && record.lists.get(oid) == list.as_ref()
+            })
+        };
+        if !self.lists.iter().all(is_recorded) {
             return Err(
                 self.ask_owner("only the owner of the slot's publication can record columns")
             );

@@ -49,7 +49,7 @@ pub(super) struct Shown<'a> {
 }
 
 impl Shown<'_> {
-    /// Says that the record disagrees about a `column`, and how to record these columns. The command ends with `load_flags`.
+    /// Says that the record disagrees about a `column`, and how to record these columns.
     pub(super) fn advice(&self, column: &str, slot: &SlotName, load_flags: &str) -> String {
         let Self { table, names, .. } = self;
         let (cause, condition, remedy) = if names.contains(&column) {
@@ -62,14 +62,24 @@ impl Shown<'_> {
             (
                 "hides",
                 "that is intended",
-                "show it. Rows that were delivered without it need a load",
+                "show it. Rows that were delivered without its value need a load",
             )
         };
-        let names = if self.is_all { "*" } else { &names.join(",") };
-        let list = quote(format!("{}={names}", with_schema(table)));
         format!(
-            "the consumer {cause} column {column:?} of table {table}, unlike the slot's record. If {condition}, run `kvwatch \
-             install URL --slot {slot} --columns {list}{load_flags}`. Otherwise, change the consumer's --columns or grants to {remedy}"
+            "the consumer {cause} column {column:?} of table {table}, unlike the slot's record. If {condition}, run `{}`. \
+             Otherwise, change the consumer's --columns or grants to {remedy}",
+            self.command(slot, load_flags)
         )
+    }
+
+    /// The command that records these columns. It ends with `load_flags`.
+    pub(super) fn command(&self, slot: &SlotName, load_flags: &str) -> String {
+        let names = if self.is_all {
+            "*"
+        } else {
+            &self.names.join(",")
+        };
+        let list = quote(format!("{}={names}", with_schema(self.table)));
+        format!("kvwatch install URL --slot {slot} --columns {list}{load_flags}")
     }
 }

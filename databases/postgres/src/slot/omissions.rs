@@ -6,6 +6,9 @@
 //! An omission ends with the table's next load, or when a consumer shows the column and finds it empty.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::load::Load;
 use super::outdated;
@@ -16,10 +19,7 @@ use super::state::{Publication, SlotName, State};
 use crate::connection::wire::Connection;
 use crate::error::Error;
 
-/// A consumer with `--once` may have only one attempt, so the write waits up to 5 seconds for an `install`. It does not wait for a standby.
-const WRITE_LIMITS: &str = "SET LOCAL lock_timeout = '5s'; SET LOCAL synchronous_commit = local;";
-
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Omission {
     table: u32,
     /// The position of the order whose copy lacks the column.
@@ -27,14 +27,14 @@ struct Omission {
     column: u16,
 }
 
-/// The omissions of one consumer that the record does not have yet.
-#[derive(Default)]
-pub(super) struct Omissions(BTreeSet<Omission>);
+/// The omissions that the record does not have yet. They outlast a connection, so that the next one can record them.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Omissions(Arc<Mutex<BTreeSet<Omission>>>);
 
 impl Omissions {
     /// Notes that rows of the table with this `oid` lack the `hidden` columns. Returns whether that is a new omission.
     pub(super) fn note(
-        &mut self,
+        &self,
         state: &State,
         load: &Load,
         oid: u32,
@@ -56,7 +56,7 @@ impl Omissions {
         let mut is_new = false;
         for &column in hidden {
             if is_expected(column) && !record.is_omitted(table, column) {
-                is_new |= self.0.insert(Omission {
+                is_new |= self.0.lock().insert(Omission {
                     table: oid,
                     order,
                     column,
@@ -66,22 +66,24 @@ impl Omissions {
         is_new
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     /// Adds the omissions to the record, both on the server and in `publication`. After an error, they stay for the next attempt.
     pub(super) async fn record(
-        &mut self,
+        &self,
         db: &mut Connection,
         slot: &SlotName,
         publication: &mut Publication,
+        settings: &str,
     ) -> Result<(), Error> {
-        let Some(record) = publication.record.as_mut().filter(|_| !self.0.is_empty()) else {
+        let omissions = self.0.lock().clone();
+        let Some(record) = publication
+            .record
+            .as_mut()
+            .filter(|_| !omissions.is_empty())
+        else {
             return Ok(());
         };
         let add = |record: &mut Record| {
-            for omission in &self.0 {
+            for omission in &omissions {
                 // An `install` may have ordered another load since.
                 if record.ordered_at(omission.table) == omission.order
                     && let Some(table) = publication.tables.get(&omission.table)
@@ -90,9 +92,9 @@ impl Omissions {
                 }
             }
         };
-        Record::update(db, &slot.publication(), WRITE_LIMITS, add).await?;
+        Record::update(db, &slot.publication(), settings, add).await?;
         add(record);
-        self.0.clear();
+        self.0.lock().clear();
         Ok(())
     }
 }
@@ -120,7 +122,7 @@ pub(super) async fn accept_empty(
                 && is_empty(db, &name, column, &Limits::CONSUMER).await?
             {
                 let remove = |record: &mut Record| record.remove_omission(table, column.number);
-                Record::update(db, &slot.publication(), WRITE_LIMITS, remove).await?;
+                Record::update(db, &slot.publication(), Limits::CONSUMER.write, remove).await?;
                 remove(record);
             }
         }

@@ -16,11 +16,15 @@ use crate::error::Error;
 
 /// Returns the advice for each such table, with the position of the table's last order. A consumer gives its `rights`.
 pub(super) fn find(state: &State, slot: &SlotName, rights: Option<&Rights>) -> Vec<(u64, String)> {
+    let is_own = state
+        .publication
+        .as_ref()
+        .is_some_and(|publication| publication.is_own);
     let advise = |member: &Member| {
         let (name, record, table) = look_up(state, member.oid)?;
         // A load of the wrong columns would be in vain, so their advice comes first.
         let advice = rights
-            .and_then(|rights| compare_shown(record, table, &name, slot, rights))
+            .and_then(|rights| compare_shown(record, table, &name, slot, rights, !is_own))
             .or_else(|| Some(record.difference(table)?.advice(&name, slot)))?;
         Some((record.ordered_at(member.oid)?, advice))
     };
@@ -43,7 +47,7 @@ pub(super) fn allow_load(
     if !record.has_stated_columns(oid) {
         return Ok(());
     }
-    match compare_shown(record, table, &name, slot, rights) {
+    match compare_shown(record, table, &name, slot, rights, false) {
         None => Ok(()),
         Some(advice) => Err(Error::Table {
             table: name.to_string(),
@@ -60,12 +64,16 @@ pub(super) fn look_up(state: &State, oid: u32) -> Option<(Name, &Record, &Today)
 }
 
 /// Returns advice if a consumer with these `rights` shows other columns than the record expects.
+///
+/// A consumer that cannot record [omissions](super::omissions) `needs_list` if it would hide a new column. Without a list, `install`
+/// would accept that column, and a successor that shows it would pass with a copy that lacks its values.
 fn compare_shown(
     record: &Record,
     table: &Today,
     name: &Name,
     slot: &SlotName,
     rights: &Rights,
+    needs_list: bool,
 ) -> Option<String> {
     let chosen = rights.columns(table.oid, name);
     let shown = table
@@ -80,8 +88,12 @@ fn compare_shown(
     }
     let is_expected = record.expectation(table);
     let mut columns = table.columns.iter();
-    let odd =
-        columns.find(|column| is_expected(column.number) != numbers.contains(&column.number))?;
+    let odd = columns.find(|column| is_expected(column.number) != numbers.contains(&column.number));
+    let is_all = *chosen == Columns::All && table.is_readable;
+    let lacks_list = needs_list && !is_all && !record.lists.contains_key(&table.oid);
+    if odd.is_none() && !lacks_list {
+        return None;
+    }
 
     let load = if record.takes_list_without_load(table, &numbers) {
         String::new()
@@ -90,8 +102,14 @@ fn compare_shown(
     };
     let shown = Shown {
         table: name,
-        is_all: *chosen == Columns::All && names.len() == table.columns.len(),
+        is_all,
         names,
     };
-    Some(shown.advice(&odd.name, slot, &load))
+    Some(match odd {
+        Some(odd) => shown.advice(&odd.name, slot, &load),
+        None => format!(
+            "the consumer would hide a new column of table {name}, and only a recorded list lets the checks notice that. Run `{}`",
+            shown.command(slot, &load)
+        ),
+    })
 }

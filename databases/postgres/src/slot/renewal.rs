@@ -4,12 +4,13 @@
 //! because all values of that column will come as changes. The catalog is read before the search for a value, so a migration
 //! in between makes the renewed fingerprint fail.
 
+use std::collections::BTreeMap;
+
 use postgres_protocol::escape::escape_identifier;
 
-use super::fingerprint::Fingerprint;
 use super::record::Record;
 use super::state::{Publication, SlotName};
-use super::today::Column;
+use super::today::{Column, Today};
 use crate::catalog::PREAMBLE;
 use crate::catalog::name::Name;
 use crate::connection::wire::Connection;
@@ -20,7 +21,7 @@ use crate::warning::warn_once;
 /// The settings of a renewal's statements.
 pub(super) struct Limits {
     search: &'static str,
-    write: &'static str,
+    pub(super) write: &'static str,
 }
 
 impl Limits {
@@ -115,11 +116,11 @@ pub(super) async fn is_empty(
     }
 }
 
-/// The pace of a consumer's renewals. It tries at once after each migration, and ever more rarely while the catalog stays the same.
+/// The pace of a consumer's renewals. It tries at once after each migration or grant, and ever more rarely while the catalog stays the same.
 #[derive(Default)]
 pub(super) struct Pace {
-    /// The fingerprints of all columns of all tables, at the last check.
-    catalog: Vec<Fingerprint>,
+    /// The tables and the rights to them, at the last check.
+    catalog: BTreeMap<u32, Today>,
     /// The number of checks that have found this catalog.
     checks: u32,
 }
@@ -127,9 +128,9 @@ pub(super) struct Pace {
 impl Pace {
     /// Counts a check, and returns whether it should renew the record.
     pub(super) fn count_check(&mut self, publication: &Publication) -> bool {
-        let catalog = Vec::from_iter(publication.tables.values().map(Fingerprint::from_table));
-        if catalog != self.catalog {
-            *self = Self { catalog, checks: 0 };
+        if publication.tables != self.catalog {
+            self.catalog.clone_from(&publication.tables);
+            self.restart();
         }
         self.checks = self.checks.wrapping_add(1);
         // A search delays the changes, and the server logs each refusal, so the pauses double up to about a minute.

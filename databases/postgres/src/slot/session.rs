@@ -60,6 +60,7 @@ pub(super) struct Options {
     pub(super) first_numbers: FirstNumbers,
     /// The place at which an earlier consumer has stopped.
     pub(super) stopped_at: Arc<Mutex<Option<Stop>>>,
+    pub(super) omissions: Omissions,
 }
 
 /// A part of the stream that a consumer must not deliver.
@@ -166,7 +167,7 @@ impl Session {
             load: Load::new(position),
             reader: Reader::default(),
             pace: Pace::default(),
-            omissions: Omissions::default(),
+            omissions: options.omissions,
             page_rows: options.page_rows,
             metrics: watch::Sender::new(Metrics {
                 retained_bytes: slot.retained_bytes,

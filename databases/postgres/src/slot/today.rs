@@ -24,7 +24,7 @@ const OLD_DEFINITION: &str =
 /// The file of each partition and the `xmin` of its row in `pg_inherits`, by the partition's oid.
 pub(super) type Partitions = BTreeMap<u32, (u32, u32)>;
 
-#[derive(Deserialize)]
+#[derive(Clone, PartialEq, Deserialize)]
 pub(super) struct Today {
     /// The oid of its row in `pg_publication_rel`.
     pub(super) membership: u32,
@@ -38,10 +38,12 @@ pub(super) struct Today {
     /// Its `relfilenode`, which each rewrite changes.
     pub(super) file: u32,
     pub(super) partitions: Partitions,
+    /// Whether this role may read the whole table, and so any new column.
+    pub(super) is_readable: bool,
 }
 
 /// The query returns these fields as an array, because a consumer reads them each second.
-#[derive(Deserialize)]
+#[derive(Clone, PartialEq, Deserialize)]
 pub(super) struct Column {
     pub(super) number: u16,
     pub(super) name: String,
@@ -60,7 +62,7 @@ pub(super) struct Column {
 }
 
 /// A column in the terms of records up to version 3.
-#[derive(Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Deserialize)]
 pub(super) struct OldColumn {
     pub(super) hash: i32,
     /// The hash that a load would have recorded if the table ended with this column.
@@ -100,6 +102,7 @@ impl Today {
                     SELECT concat(attnum, CASE WHEN atttypid = ANY('{{int2,int4,int8}}'::regtype[]) THEN 'integer'
                         WHEN atttypid = 'varchar'::regtype THEN 'text' ELSE format_type(atttypid, atttypmod) END) FROM pg_attribute
                     WHERE attrelid = prrelid AND attnum = ANY(key) ORDER BY array_position(key, attnum))),
+                'is_readable', has_table_privilege(prrelid, 'SELECT') IS TRUE,
                 'dropped', ARRAY(SELECT attnum FROM pg_attribute WHERE attrelid = prrelid AND attisdropped),
                 'partitions', (WITH RECURSIVE below(id, attached) AS (
                         SELECT inhrelid, xmin FROM pg_inherits WHERE inhparent = c.oid AND c.relkind = 'p' AND NOT inhdetachpending

@@ -22,6 +22,9 @@ use crate::slot::renewal::{Limits, renew};
 use crate::warning::{warn_once, warn_once_per};
 
 const LOCK_NOT_AVAILABLE: &str = "55P03";
+/// A consumer with `--once` may get no retry, so its first attempt to record an omission waits up to 5 seconds for an `install`.
+const OMISSION_LIMITS: &str =
+    "SET LOCAL lock_timeout = '5s'; SET LOCAL synchronous_commit = local;";
 
 impl Session {
     /// Tells the monitor which tables need a load, and warns once per table and load.
@@ -47,10 +50,13 @@ impl Session {
         }
         let db = &mut self.db;
         let slot = &self.name;
+        let limits = &Limits::CONSUMER;
         let write = async {
-            self.omissions.record(db, slot, publication).await?;
+            self.omissions
+                .record(db, slot, publication, limits.write)
+                .await?;
             accept_empty(db, slot, publication, &self.rights).await?;
-            renew(db, slot, publication, &Limits::CONSUMER).await
+            renew(db, slot, publication, limits).await
         };
         // The searches of many tables can take longer than `wal_sender_timeout`.
         let written = tokio::select! {
@@ -58,14 +64,6 @@ impl Session {
             Err(error) = keep_alive(&mut self.stream, self.reported) => return Err(error),
         };
         match written {
-            Err(error @ Error::Server { .. }) if !self.omissions.is_empty() => {
-                // If the error has ended the connection, the rows must stay unconfirmed, so that the next connection records them.
-                self.db.execute("SELECT").await?;
-                warn_once(&format!(
-                    "the consumer hides columns that slot {slot} expects, and cannot record that ({error}). If you show those \
-                     columns later, order a load of their table, even if the checks pass"
-                ));
-            }
             // An `install` holds the lock briefly.
             Err(error) if error.code() == LOCK_NOT_AVAILABLE => {}
             Err(error @ Error::Server { .. }) => warn_once(&format!(
@@ -82,11 +80,24 @@ impl Session {
         for (oid, hidden) in self.hidden.drain(..) {
             is_new |= self.omissions.note(&self.state, &self.load, oid, &hidden);
         }
-        if is_new {
-            self.pace.restart();
-            self.read_state().await?;
+        let Some(publication) = self.state.publication.as_mut().filter(|_| is_new) else {
+            return Ok(());
+        };
+        let slot = &self.name;
+        let written = tokio::select! {
+            written = self.omissions.record(&mut self.db, slot, publication, OMISSION_LIMITS) => written,
+            Err(error) = keep_alive(&mut self.stream, self.reported) => return Err(error),
+        };
+        match written {
+            Err(error @ Error::Server { .. }) => warn_once(&format!(
+                "the consumer hides columns that slot {slot} expects, and cannot record that ({error}). If you show those \
+                 columns later, order a load of their table, even if the checks pass"
+            )),
+            other => other?,
         }
-        Ok(())
+        self.pace.restart();
+        // If the server's error has ended the connection, this fails, and the rows stay unconfirmed.
+        self.read_state().await
     }
 
     /// Keeps a request for the end of its transaction, unless it is left over or forged.
@@ -157,6 +168,8 @@ impl Session {
             cursor.queued.retain(|table| orders.contains_key(table));
         }
         self.push_rows(&mut cursor).await?;
+        // Omissions count only once a table's load has begun, so the next change must note its hidden columns again.
+        self.decoder.forget_grants();
         let next = cursor.clone().advance(&self.tables()).map(|_| cursor);
         if next.is_none() {
             self.metrics.send_modify(|metrics| metrics.load = None);
@@ -189,7 +202,6 @@ impl Session {
                 None => cursor.finish_table(),
             }
             if !found.rows.is_empty() {
-                // A column may have been revoked since the check that has allowed this page.
                 self.hidden.push((table, found.hidden));
                 for (key, row) in found.rows.into_iter().flatten() {
                     let bytes = row.len();
