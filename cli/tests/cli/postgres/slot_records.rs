@@ -108,6 +108,20 @@ fn only_the_first_list_needs_no_load() {
 }
 
 #[test]
+fn first_list_with_a_later_column_needs_a_load() {
+    let database = open_sample("slot.sql");
+    database.run("install", "--load docs");
+    database.sql("ALTER TABLE users ADD lang text");
+    database.run("install", "");
+    // A consumer that cannot write the record may have hidden these values.
+    database.sql("UPDATE users SET lang = 'en'");
+    database.run("install", "--columns users=name,lang");
+    let (status, messages) = attempt(&database, "status", "");
+    assert_eq!(status, Some(1), "{messages}");
+    assert!(messages.contains("--load public.users`"), "{messages}");
+}
+
+#[test]
 fn fingerprints_match_until_a_migration() {
     let database = open_sample("slot-fingerprints.sql");
     let needed_loads = || attempt(&database, "status", "").1.matches("--load").count();

@@ -29,7 +29,10 @@ pub(super) struct Fingerprint {
     dropped: Option<usize>,
     file: u32,
     partitions: Partitions,
-    pub(super) origin: Origin,
+    origin: Origin,
+    /// The numbers of the new columns that a renewal has accepted.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    accepted: BTreeSet<u16>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
@@ -52,6 +55,7 @@ impl Fingerprint {
             file: table.file,
             partitions: table.partitions.clone(),
             origin,
+            accepted: BTreeSet::new(),
         };
         for column in &table.columns {
             if listed.is_none_or(|listed| listed.contains(&column.number)) {
@@ -61,19 +65,34 @@ impl Fingerprint {
         fingerprint
     }
 
-    pub(super) fn cover(&mut self, column: &Column) {
+    fn cover(&mut self, column: &Column) {
         self.columns
             .insert(column.number, (column.hash, column.xmin));
         self.labels.extend(&column.labels);
     }
 
-    pub(super) fn numbers(&self) -> BTreeSet<u16> {
+    /// Covers a new column that is still empty.
+    pub(super) fn accept(&mut self, column: &Column) {
+        self.cover(column);
+        self.accepted.insert(column.number);
+    }
+
+    fn numbers(&self) -> BTreeSet<u16> {
         self.columns.keys().copied().collect()
+    }
+
+    /// Whether an earlier release has copied all these columns. A consumer without a list may have hidden an accepted column since.
+    pub(super) fn has_inherited(&self, numbers: &BTreeSet<u16>) -> bool {
+        self.origin == Origin::Converted && numbers.is_subset(&(&self.numbers() - &self.accepted))
     }
 
     /// Covers the same columns as they are in `table`.
     pub(super) fn renewed(&self, table: &Today) -> Self {
-        Self::new(table, Some(&self.numbers()), self.origin).with_dropped(self.dropped)
+        Self {
+            dropped: self.dropped,
+            accepted: self.accepted.clone(),
+            ..Self::new(table, Some(&self.numbers()), self.origin)
+        }
     }
 
     pub(super) fn with_dropped(self, dropped: Option<usize>) -> Self {

@@ -314,9 +314,8 @@ impl Record {
 
     /// Whether a list needs no load, because it only names the columns that the consumer of an earlier release has shown.
     pub(super) fn takes_list_without_load(&self, table: &Today, list: &BTreeSet<u16>) -> bool {
-        self.matching(table).is_ok_and(|fingerprint| {
-            fingerprint.origin == Origin::Converted && list.is_subset(&fingerprint.numbers())
-        })
+        self.matching(table)
+            .is_ok_and(|fingerprint| fingerprint.has_inherited(list))
     }
 
     pub(super) fn raise_version(&mut self) {

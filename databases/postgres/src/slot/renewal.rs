@@ -57,7 +57,7 @@ pub(super) async fn renew(
         let mut fingerprint = matching.renewed(table);
         for column in matching.new_columns(table) {
             if is_empty(db, &member.name(), column, limits).await? {
-                fingerprint.cover(column);
+                fingerprint.accept(column);
             }
         }
         if record.fingerprints.get(&table.membership) != Some(&fingerprint) {

@@ -67,7 +67,7 @@ impl Session {
             // An `install` holds the lock briefly.
             Err(error) if error.code() == LOCK_NOT_AVAILABLE => {}
             Err(error @ Error::Server { .. }) => warn_once(&format!(
-                "cannot record the columns of slot {slot}, so a migration may need a load that it would not need otherwise: {error}"
+                "cannot record the columns of slot {slot}, so the checks may misjudge whether a table needs a load: {error}"
             )),
             other => return other,
         }
