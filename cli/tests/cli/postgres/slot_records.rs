@@ -122,6 +122,18 @@ fn first_list_with_a_later_column_needs_a_load() {
 }
 
 #[test]
+fn unrecorded_column_needs_a_load_only_if_listed() {
+    let database = open_sample("slot-shown.sql");
+    database.sql("ALTER TABLE notes ADD lang text; UPDATE notes SET lang = 'en'");
+    database.run("install", "--load docs");
+    database.run("status", "");
+    database.run("install", "--columns notes=body,lang");
+    let (status, messages) = attempt(&database, "status", "");
+    assert_eq!(status, Some(1), "{messages}");
+    assert!(messages.contains("--load public.notes`"), "{messages}");
+}
+
+#[test]
 fn fingerprints_match_until_a_migration() {
     let database = open_sample("slot-fingerprints.sql");
     let needed_loads = || attempt(&database, "status", "").1.matches("--load").count();

@@ -30,7 +30,7 @@ pub(super) struct Fingerprint {
     file: u32,
     partitions: Partitions,
     origin: Origin,
-    /// The numbers of the new columns that a renewal has accepted.
+    /// The numbers of the columns that were accepted without a load.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     accepted: BTreeSet<u16>,
 }
@@ -71,7 +71,7 @@ impl Fingerprint {
         self.labels.extend(&column.labels);
     }
 
-    /// Covers a new column that is still empty.
+    /// Covers a new column that gets all its values through changes.
     pub(super) fn accept(&mut self, column: &Column) {
         self.cover(column);
         self.accepted.insert(column.number);

@@ -51,7 +51,14 @@ impl Structure {
         if !self.partitions.iter().all(is_kept) {
             return Err(Difference::Partitions);
         }
-        let fingerprint = Fingerprint::new(table, Some(&numbers), Origin::Converted);
+        let mut fingerprint = Fingerprint::new(table, Some(&numbers), Origin::Converted);
+        if let Some(shown) = &self.shown {
+            for column in &table.columns {
+                if shown.accepts(table, column) {
+                    fingerprint.accept(column);
+                }
+            }
+        }
         Ok(fingerprint.with_dropped(shows_all.then_some(table.dropped.len())))
     }
 
@@ -74,14 +81,16 @@ impl Shown {
         if has_stray || !self.columns.is_subset(&hashes) {
             return Err(Difference::Columns);
         }
-        let is_rewritten = table.file != table.oid && !self.files.contains(&table.file);
-        let is_copied = |column: &&Column| {
-            // Earlier releases needed no load for a column that has got all its values through changes.
-            let is_plain = column.old.is_just_added && column.labels.is_empty() && !is_rewritten;
-            self.columns.contains(&column.old.hash) || (is_plain && self.would_show(column.number))
-        };
+        let is_copied = |column: &&Column| self.columns.contains(&column.old.hash);
         let copied = table.columns.iter().filter(is_copied);
         Ok(copied.map(|column| column.number).collect())
+    }
+
+    /// Whether this is a new column that gets all its values through changes. Earlier releases needed no load for such a column.
+    fn accepts(&self, table: &Today, column: &Column) -> bool {
+        let is_rewritten = table.file != table.oid && !self.files.contains(&table.file);
+        let is_plain = column.old.is_just_added && column.labels.is_empty() && !is_rewritten;
+        is_plain && self.would_show(column.number)
     }
 
     /// Whether this is a later column, and the consumer hides none.
