@@ -39,7 +39,7 @@ pub(super) struct Fingerprint {
 #[serde(rename_all = "snake_case")]
 pub(super) enum Origin {
     Load,
-    /// An earlier release has ordered the load. It had no lists, so the table's first list needs no load.
+    /// An earlier release has ordered the load. It had no lists, so a first list of the columns that it copied needs no load.
     Converted,
     /// The table's list has changed since the load, so the fingerprint matches nothing.
     Relisted,
@@ -81,7 +81,9 @@ impl Fingerprint {
         self.columns.keys().copied().collect()
     }
 
-    /// Whether an earlier release has copied all these columns. A consumer without a list may have hidden an accepted column since.
+    /// Whether an earlier release has copied all these columns.
+    ///
+    /// Accepted columns do not count, because a consumer without a list may have hidden their values.
     pub(super) fn has_inherited(&self, numbers: &BTreeSet<u16>) -> bool {
         self.origin == Origin::Converted && numbers.is_subset(&(&self.numbers() - &self.accepted))
     }

@@ -146,7 +146,7 @@ impl Record {
             Ok(fingerprint) => fingerprint,
             Err(difference) => return Some(difference),
         };
-        // The first list after an upgrade needs no load, and may leave out an omitted column.
+        // The first list after an upgrade can leave out an omitted column without a load.
         let is_missing = |column: &&Column| {
             self.is_omitted(table, column.number) && fingerprint.expects(column.number)
         };
@@ -283,7 +283,7 @@ impl Record {
         self.omitted.remove(&table.membership);
     }
 
-    /// Sets or clears the list of the table with this oid. A loaded `table` then needs a load, unless this is its first list since an upgrade.
+    /// Sets or clears the list of the table with this oid. A loaded `table` then [usually](Self::takes_list_without_load) needs a load.
     pub(super) fn set_list(
         &mut self,
         oid: u32,
