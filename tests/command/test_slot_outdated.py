@@ -374,6 +374,17 @@ class ListTest(OutdatedTest):
         self.assert_passes(f"{CHOICE},ssn", url=self.reader)
         self.assertIn("--load public.events", self.refusal(url=self.reader))
 
+    def test_status_fails_beside_a_consumer_without_a_list(self):
+        self.execute("GRANT SELECT(ssn) ON events TO reader")
+        tail = self.tail(self.reader, "--slot=mail")
+        tail.line()
+        tail.says("would hide a new column")
+        self.assertIn("columns of table events", self.probe(status=1, url=self.monitor))
+        self.execute("UPDATE events SET body = 'x' WHERE id = 1")
+        self.assertIn("events/1", tail.line())
+        self.run_printed("".join(tail.messages))
+        self.probe(url=self.monitor)
+
     def test_printed_list_suits_grants_of_all_columns(self):
         self.reload(CHOICE)
         self.execute("GRANT SELECT(ssn) ON events TO reader")

@@ -114,7 +114,11 @@ pub(super) fn probe(connection: &str, name: &str) -> Result<(), Error> {
         return Err(explain(error));
     }
     if slot.needs_load {
-        return Err(format!("slot {} needs a load: see the commands above", slot.name).into());
+        return Err(format!(
+            "slot {} needs a load or a list of columns: see the warnings above",
+            slot.name
+        )
+        .into());
     }
     printed
 }

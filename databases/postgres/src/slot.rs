@@ -28,6 +28,7 @@
 //!   structure   the same in the records of earlier releases
 //!   renewal     accepts empty columns into fingerprints
 //!   lists       the columns that the consumer is meant to show
+//!   unlisted    tells `status` of the tables that need such a list
 //!   omissions   the expected columns that delivered rows have lacked
 //!   outdated    the tables that need a load
 //!   difference  the reason for such a load
@@ -63,6 +64,7 @@ mod standby;
 mod state;
 mod structure;
 mod today;
+mod unlisted;
 pub(crate) mod upkeep;
 
 use std::sync::Arc;

@@ -16,19 +16,27 @@ use crate::error::Error;
 
 /// Returns the advice for each such table, with the position of the table's last order. A consumer gives its `rights`.
 pub(super) fn find(state: &State, slot: &SlotName, rights: Option<&Rights>) -> Vec<(u64, String)> {
-    let is_own = state
-        .publication
-        .as_ref()
-        .is_some_and(|publication| publication.is_own);
     let advise = |member: &Member| {
         let (name, record, table) = look_up(state, member.oid)?;
         // A load of the wrong columns would be in vain, so their advice comes first.
         let advice = rights
-            .and_then(|rights| compare_shown(record, table, &name, slot, rights, !is_own))
+            .and_then(|rights| advise_consumer(state, member.oid, slot, rights))
             .or_else(|| Some(record.difference(table)?.advice(&name, slot)))?;
         Some((record.ordered_at(member.oid)?, advice))
     };
     state.members().iter().filter_map(advise).collect()
+}
+
+/// Returns advice if a consumer with these `rights` fails its checks because of the columns that it shows of the table with this `oid`.
+pub(super) fn advise_consumer(
+    state: &State,
+    oid: u32,
+    slot: &SlotName,
+    rights: &Rights,
+) -> Option<String> {
+    let (name, record, table) = look_up(state, oid)?;
+    let is_own = state.publication.as_ref()?.is_own;
+    compare_shown(record, table, &name, slot, rights, !is_own)
 }
 
 /// Fails if the consumer shows other columns of the table with this `oid` than `install --columns` has stated.

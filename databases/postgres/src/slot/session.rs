@@ -33,6 +33,7 @@ use super::retention::{after_freeing, free_log, warn_near_limit};
 use super::rights::Rights;
 use super::standby;
 use super::state::{SlotName, State, in_use, useless};
+use super::unlisted;
 use crate::catalog::PREAMBLE;
 use crate::catalog::obstacles;
 use crate::catalog::table::number;
@@ -148,7 +149,7 @@ impl Session {
             .await?;
         flush_log(&mut db, true).await?;
         let has_state = publication.order() != Order::Never;
-        let (stream, process, state) = start(&plan, &mut db, &name, has_state).await?;
+        let (stream, process, state) = start(&plan, &mut db, &name, &state, &rights).await?;
         let position = state.require_complete(&name)?.0.confirmed;
         let heard = Freshness::now().with_stale_after(plan.stale_after);
         let mut session = Self {
@@ -472,8 +473,10 @@ async fn start(
     plan: &Plan,
     db: &mut Connection,
     name: &SlotName,
-    has_state: bool,
+    earlier: &State,
+    rights: &Rights,
 ) -> Result<(Connection, u32, State), Error> {
+    let has_state = earlier.order() != Order::Never;
     let (mut stream, process) = match prepare(&plan.config, db).await {
         Ok(prepared) => prepared,
         Err(error) => {
@@ -483,6 +486,7 @@ async fn start(
             )?));
         }
     };
+    unlisted::report(&mut stream, earlier, name, rights).await?;
     let start = format!(
         "START_REPLICATION SLOT \"{name}\" LOGICAL 0/0 (proto_version '1', publication_names '{}', messages '{has_state}')",
         name.publication()

@@ -9,6 +9,7 @@ use super::record::{BEGIN, Order, Record};
 use super::retention::after_freeing;
 use super::standby;
 use super::state::{Member, Publication, ServerSlot, SlotName, State, in_use};
+use super::unlisted;
 use crate::catalog::PREAMBLE;
 use crate::catalog::name::{Name, PUBLIC};
 use crate::catalog::table::describe_for_slot;
@@ -38,7 +39,7 @@ pub struct SlotReport {
     pub allowed_bytes: Option<u64>,
     /// Problems that fail no consumer, with their remedies, such as a missing standby, or a table that has changed since its load.
     pub warnings: Vec<String>,
-    /// Whether a copy may be wrong until a table is loaded again. The warnings name each such table.
+    /// Whether a copy may be wrong until a table is loaded again, or gets its list of columns. The warnings name each such table.
     pub needs_load: bool,
 }
 
@@ -51,12 +52,14 @@ pub(crate) async fn list(plan: Plan) -> Result<Vec<SlotReport>, Error> {
         let mut warnings = standby::warnings(&mut db, &name).await?;
         let complete = state.require_complete(&name);
         // The repair of a gap loads all tables, and `install` refuses a single load before it.
-        let outdated = match complete {
-            Ok(_) => outdated::find(&state, &name, None),
-            Err(_) => Vec::new(),
-        };
-        let needs_load = !outdated.is_empty();
-        warnings.extend(outdated.into_iter().map(|(_, advice)| advice));
+        let mut remedies = Vec::new();
+        if complete.is_ok() {
+            remedies = unlisted::find(&mut db, &state).await?;
+            let outdated = outdated::find(&state, &name, None);
+            remedies.extend(outdated.into_iter().map(|(_, advice)| advice));
+        }
+        let needs_load = !remedies.is_empty();
+        warnings.extend(remedies);
         let error = match complete {
             Ok((slot, publication)) => find_dropped(&mut db, slot, publication).await?,
             Err(error) => Some(error),
