@@ -65,7 +65,7 @@ pub(crate) enum Command {
         /// Check this table, also if it is not installed. May be repeated
         #[arg(long = "table", value_name = "NAME")]
         tables: Vec<String>,
-        /// Check only this slot of PostgreSQL, and exit with 1 if it has missed changes or needs a load
+        /// Check only this slot of PostgreSQL, and exit with 1 if it has missed changes, or needs a load or a list of columns
         #[arg(long, value_name = "NAME", conflicts_with = "tables")]
         slot: Option<String>,
     },

@@ -385,6 +385,18 @@ class ListTest(OutdatedTest):
         self.run_printed("".join(tail.messages))
         self.probe(url=self.monitor)
 
+    def test_status_asks_for_a_load_after_a_grant(self):
+        self.list_columns(ALL)
+        tail = self.tail(self.reader, "--slot=mail")
+        tail.line()
+        self.execute("UPDATE events SET ssn = 'new' WHERE id = 1")
+        self.assertNotIn("ssn", tail.line())
+        self.execute("GRANT SELECT ON events TO reader")
+        advice = self.probe(status=1)
+        tail.terminate()
+        self.run_printed(advice)
+        self.assertIn("new", [line["row"]["ssn"] for line in self.drain(url=self.reader) if line["type"] == "state"])
+
     def test_printed_list_suits_grants_of_all_columns(self):
         self.reload(CHOICE)
         self.execute("GRANT SELECT(ssn) ON events TO reader")

@@ -99,7 +99,7 @@ pub(super) fn status(connection: &str, tables: &[String]) -> Result<(), Error> {
     describe_slots(connection, "")
 }
 
-/// Fails unless the slot has every change, can be consumed, and needs no load.
+/// Fails unless the slot has every change, can be consumed, and needs neither a load nor a list of columns.
 pub(super) fn probe(connection: &str, name: &str) -> Result<(), Error> {
     let slots = choose(connection, &[])?.slots();
     let mut slots = slots.map_err(explain)?.into_iter();
