@@ -385,6 +385,15 @@ class ListTest(OutdatedTest):
         self.run_printed("".join(tail.messages))
         self.probe(url=self.monitor)
 
+    def test_status_notices_grants_after_the_start(self):
+        self.execute("GRANT SELECT ON events TO reader; GRANT SELECT(id) ON notes TO reader")
+        tail = self.tail(self.reader, "--slot=mail")
+        tail.line()
+        self.probe(url=self.monitor)
+        self.load("notes")
+        self.execute("REVOKE SELECT ON events FROM reader; GRANT SELECT(id, body, ssn) ON events TO reader")
+        self.assertEqual(re.findall(r"columns of table (\w+)", self.probe(status=1, url=self.monitor)), ["events", "notes"])
+
     def test_status_asks_for_a_load_after_a_grant(self):
         self.list_columns(ALL)
         tail = self.tail(self.reader, "--slot=mail")

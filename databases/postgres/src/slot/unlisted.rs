@@ -1,9 +1,9 @@
-//! The tables that need a list of columns, as a connected consumer reports them to `status`.
+//! The tables for which the connected consumer needs a list of columns, as `status` finds them.
 //!
-//! The catalog does not show a consumer's `--columns`, and only the owner can write the record. The consumer's stream therefore holds
-//! an advisory lock for each such table. A pooler may share the ordinary connection, but never the stream.
+//! The catalog shows the grants of the consumer's role, but not its `--columns`, and only the owner can write the record. The consumer's
+//! stream therefore holds an advisory lock for each such table. A pooler may share the ordinary connection, but never the stream.
 
-use super::difference::load_flags;
+use super::difference::{Difference, load_flags};
 use super::outdated;
 use super::rights::Rights;
 use super::state::{Member, SlotName, State};
@@ -43,34 +43,42 @@ pub(super) async fn report(
     }
 }
 
-/// Returns advice for each table that the connected consumer has reported, unless `install --columns` has named it since.
+/// Returns advice for each table without a list that the connected consumer has reported, or of which its role has only column grants.
 pub(super) async fn find(
     db: &mut Connection,
     state: &State,
     slot: &SlotName,
 ) -> Result<Vec<String>, Error> {
-    let Some(process) = state.slot.as_ref().and_then(|slot| slot.process) else {
+    let process = state.slot.as_ref().and_then(|slot| slot.process);
+    let (Some(process), Some(publication)) = (process, &state.publication) else {
         return Ok(Vec::new());
     };
     let sql = format!(
-        "{PREAMBLE} SELECT classid, objid FROM pg_locks WHERE locktype = 'advisory' AND pid = {process} ORDER BY objid"
+        "{PREAMBLE} SELECT prrelid, coalesce(classid, 0), NOT pg_has_role(usesysid, pubowner, 'USAGE')
+            AND has_any_column_privilege(usesysid, prrelid, 'SELECT') AND NOT has_table_privilege(usesysid, prrelid, 'SELECT')
+        FROM pg_publication p JOIN pg_publication_rel ON prpubid = p.oid JOIN pg_stat_activity a ON a.pid = {process}
+        LEFT JOIN pg_locks l ON l.pid = a.pid AND locktype = 'advisory' AND objid = prrelid
+        WHERE p.oid = {} ORDER BY prrelid",
+        publication.oid
     );
-    let locks = match db.query(&sql).await {
+    let tables = match db.query(&sql).await {
         Err(error) if error.is_refusal() => Vec::new(),
-        locks => locks?,
+        tables => tables?,
     };
     let mut advice = Vec::new();
-    for [key, oid] in locks {
+    for [oid, held_key, has_column_grants] in tables {
         let oid = number(&oid)?;
-        if lock_key(state, oid) == Some(number(&key)?)
-            && let Some(member) = state.member(oid)
-        {
+        let (Some(key), Some(member)) = (lock_key(state, oid), state.member(oid)) else {
+            continue;
+        };
+        if has_column_grants == "t" || key == number::<u32>(&held_key)? {
             let table = member.name();
+            let is_renamed = publication.difference(oid) == Some(Difference::Name);
             advice.push(format!(
-                "when the consumer connected, the slot's record did not list the columns of table {table} that it shows. Run the \
-                 `install --columns` from the consumer's log. If you have granted it the whole table since, restart it instead, and \
-                 run `kvwatch install URL --slot {slot}{}`",
-                load_flags(&table, false)
+                "the slot's record does not list the columns of table {table} that the connected consumer shows. Run the `install \
+                 --columns` from the consumer's log. If you have granted it the whole table since its start, restart it instead, \
+                 and run `kvwatch install URL --slot {slot}{}`",
+                load_flags(&table, is_renamed)
             ));
         }
     }
