@@ -394,17 +394,23 @@ class ListTest(OutdatedTest):
         self.execute("REVOKE SELECT ON events FROM reader; GRANT SELECT(id, body, ssn) ON events TO reader")
         self.assertEqual(re.findall(r"columns of table (\w+)", self.probe(status=1, url=self.monitor)), ["events", "notes"])
 
-    def test_status_asks_for_a_load_after_a_grant(self):
-        self.list_columns(ALL)
-        tail = self.tail(self.reader, "--slot=mail")
-        tail.line()
-        self.execute("UPDATE events SET ssn = 'new' WHERE id = 1")
-        self.assertNotIn("ssn", tail.line())
+    def test_status_notices_a_cleared_list(self):
         self.execute("GRANT SELECT ON events TO reader")
-        advice = self.probe(status=1)
-        tail.terminate()
-        self.run_printed(advice)
-        self.assertIn("new", [line["row"]["ssn"] for line in self.drain(url=self.reader) if line["type"] == "state"])
+        self.reload(f"{CHOICE},ssn")
+        tail = self.tail(self.reader, "--slot=mail", f"{CHOICE},ssn")
+        tail.line()
+        self.probe()
+        self.list_columns(ALL, "--load=events")
+        self.assertIn("columns of table events", self.probe(status=1))
+
+    def test_status_judges_the_switched_role(self):
+        self.execute("""CREATE ROLE login LOGIN REPLICATION NOINHERIT PASSWORD 'x' IN ROLE reader; ALTER ROLE login SET role = reader;
+            GRANT SELECT ON events TO reader""")
+        tail = self.tail(self.cluster.url("login:x"), "--slot=mail")
+        tail.line()
+        self.probe()
+        self.execute("REVOKE SELECT ON events FROM reader; GRANT SELECT(id, body, ssn) ON events TO reader")
+        self.assertIn("columns of table events", self.probe(status=1))
 
     def test_printed_list_suits_grants_of_all_columns(self):
         self.reload(CHOICE)

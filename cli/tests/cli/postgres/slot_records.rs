@@ -5,6 +5,7 @@ use std::path::Path;
 
 use super::Database;
 use crate::support::json::parse;
+use crate::support::process::Running;
 
 fn open_sample(name: &str) -> Database {
     let database = Database::new("9cf17826", "index");
@@ -131,6 +132,34 @@ fn unrecorded_column_needs_a_load_only_if_listed() {
     let (status, messages) = attempt(&database, "status", "");
     assert_eq!(status, Some(1), "{messages}");
     assert!(messages.contains("--load public.notes`"), "{messages}");
+}
+
+#[test]
+fn status_notices_a_wider_consumer() {
+    let database = open_sample("slot-shown.sql");
+    database.run("install", "--load docs");
+    let command = |name: &str| {
+        database
+            .directory
+            .command(&format!("{name} {}", database.slot))
+    };
+    let mut tail = Running::start(&mut command("tail"));
+    tail.prints("ready");
+
+    let status = command("status").output().unwrap();
+    let messages = String::from_utf8(status.stderr).unwrap();
+    assert_eq!(status.status.code(), Some(1), "{messages}");
+    assert!(messages.contains("columns of table users"), "{messages}");
+
+    assert!(
+        command("install")
+            .args(["--load", "users"])
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
+    assert!(command("status").output().unwrap().status.success());
 }
 
 #[test]

@@ -486,7 +486,7 @@ async fn start(
             )?));
         }
     };
-    unlisted::report(&mut stream, earlier, name, rights).await?;
+    unlisted::report(db, &mut stream, earlier, name, rights).await?;
     let start = format!(
         "START_REPLICATION SLOT \"{name}\" LOGICAL 0/0 (proto_version '1', publication_names '{}', messages '{has_state}')",
         name.publication()

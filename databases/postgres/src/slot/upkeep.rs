@@ -54,7 +54,7 @@ pub(crate) async fn list(plan: Plan) -> Result<Vec<SlotReport>, Error> {
         // The repair of a gap loads all tables, and `install` refuses a single load before it.
         let mut remedies = Vec::new();
         if complete.is_ok() {
-            remedies = unlisted::find(&mut db, &state, &name).await?;
+            remedies = unlisted::find(&mut db, &state).await?;
             let outdated = outdated::find(&state, &name, None);
             remedies.extend(outdated.into_iter().map(|(_, advice)| advice));
         }
