@@ -403,6 +403,16 @@ class ListTest(OutdatedTest):
         self.list_columns(ALL, "--load=events")
         self.assertIn("columns of table events", self.probe(status=1))
 
+    def test_status_notices_a_recreated_table(self):
+        self.execute("GRANT SELECT ON events TO reader")
+        self.reload(CHOICE)
+        tail = self.tail(self.reader, "--slot=mail", CHOICE)
+        tail.line()
+        self.kvwatch("remove", self.url, "--slot=mail", "--table=events")
+        self.execute("DROP TABLE events; CREATE TABLE events(id integer PRIMARY KEY, body text); GRANT SELECT ON events TO reader")
+        self.install()
+        self.assertIn("columns of table events", self.probe(status=1))
+
     def test_status_judges_the_switched_role(self):
         self.execute("""CREATE ROLE login LOGIN REPLICATION NOINHERIT PASSWORD 'x' IN ROLE reader; ALTER ROLE login SET role = reader;
             GRANT SELECT ON events TO reader""")

@@ -15,7 +15,7 @@ use crate::error::Error;
 
 /// The first key of the lock on the oid of the consumer's role. The arbitrary value keeps our locks apart from the application's.
 const ROLE_KEY: u32 = 0x6b76_7700;
-/// The first key of the lock on the oid of a table that must have a list.
+/// The first key of the lock on the name of a table that must have a list. `--columns` also applies to a later table of that name.
 const TABLE_KEY: u32 = ROLE_KEY + 1;
 
 /// Takes the locks. The `stream` must not have started.
@@ -39,7 +39,8 @@ pub(super) async fn report(
             "{PREAMBLE} SELECT oid FROM pg_roles WHERE rolname = current_user"
         ))
         .await?;
-    let mut sql = lock(ROLE_KEY, number(&role)?);
+    let mut sql =
+        format!("{PREAMBLE} SELECT pg_try_advisory_lock_shared({ROLE_KEY}, {role}::oid::int4);");
     for member in &publication.members {
         let oid = member.oid;
         let needs_list = if publication.is_own {
@@ -50,7 +51,9 @@ pub(super) async fn report(
             *rights.columns(oid, &member.name()) != Columns::All
         };
         if needs_list {
-            sql += &lock(TABLE_KEY, oid);
+            sql += &format!(
+                "SELECT pg_try_advisory_lock_shared({TABLE_KEY}, hashtext({oid}::oid::regclass::text));"
+            );
         }
     }
     match stream.execute(&sql).await {
@@ -58,13 +61,6 @@ pub(super) async fn report(
         Err(error) if error.is_refusal() => Ok(()),
         other => other,
     }
-}
-
-fn lock(key: u32, oid: u32) -> String {
-    format!(
-        "SELECT pg_catalog.pg_try_advisory_lock_shared({key}, {});",
-        oid.cast_signed()
-    )
 }
 
 /// Returns advice for each table that has no list, although the connected consumer needs one.
@@ -77,7 +73,7 @@ pub(super) async fn find(db: &mut Connection, state: &State) -> Result<Vec<Strin
         "{PREAMBLE} WITH held AS (SELECT classid, objid FROM pg_locks WHERE locktype = 'advisory' AND pid = {process})
         SELECT prrelid, pg_has_role(role.objid, pubowner, 'USAGE')
         FROM pg_publication p JOIN pg_publication_rel ON prpubid = p.oid JOIN held role ON role.classid = {ROLE_KEY}
-        WHERE p.oid = {} AND (prrelid IN (SELECT objid FROM held WHERE classid = {TABLE_KEY})
+        WHERE p.oid = {} AND (hashtext(prrelid::regclass::text)::oid IN (SELECT objid FROM held WHERE classid = {TABLE_KEY})
             OR NOT pg_has_role(role.objid, pubowner, 'USAGE') AND NOT has_table_privilege(role.objid, prrelid, 'SELECT')
                 AND has_any_column_privilege(role.objid, prrelid, 'SELECT'))
         ORDER BY prrelid",
@@ -98,7 +94,8 @@ pub(super) async fn find(db: &mut Connection, state: &State) -> Result<Vec<Strin
         if !record.lists.contains_key(&oid) && !is_loaded_again {
             advice.push(format!(
                 "the slot's record does not list the columns of table {name} that the connected consumer shows. Run the `install \
-                 --columns` from the consumer's log. If you give the consumer the whole table instead, also order a load of it"
+                 --columns` from the consumer's log. If you remove the consumer's --columns or grant it the whole table instead, \
+                 also order a load of the table"
             ));
         }
     }
