@@ -413,6 +413,14 @@ class ListTest(OutdatedTest):
         self.install()
         self.assertIn("columns of table events", self.probe(status=1))
 
+    def test_status_notices_a_renamed_table(self):
+        self.execute("GRANT SELECT ON events TO reader")
+        tail = self.tail(self.reader, "--slot=mail", f"{CHOICE},ssn")
+        tail.line()
+        self.execute("ALTER TABLE events RENAME TO mails")
+        self.install("mails")
+        self.assertIn("columns of table mails", self.probe(status=1))
+
     def test_status_judges_the_switched_role(self):
         self.execute("""CREATE ROLE login LOGIN REPLICATION NOINHERIT PASSWORD 'x' IN ROLE reader; ALTER ROLE login SET role = reader;
             GRANT SELECT ON events TO reader""")

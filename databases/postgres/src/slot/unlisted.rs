@@ -15,7 +15,9 @@ use crate::error::Error;
 
 /// The first key of the lock on the oid of the consumer's role. The arbitrary value keeps our locks apart from the application's.
 const ROLE_KEY: u32 = 0x6b76_7700;
-/// The first key of the lock on the name of a table that must have a list. `--columns` also applies to a later table of that name.
+/// The first key of the locks on the oid and on the name of a table that must have a list.
+///
+/// `--columns` follows the oid through a rename, and the name to a table that is recreated.
 const TABLE_KEY: u32 = ROLE_KEY + 1;
 
 /// Takes the locks. The `stream` must not have started.
@@ -52,7 +54,8 @@ pub(super) async fn report(
         };
         if needs_list {
             sql += &format!(
-                "SELECT pg_try_advisory_lock_shared({TABLE_KEY}, hashtext({oid}::oid::regclass::text));"
+                "SELECT pg_try_advisory_lock_shared({TABLE_KEY}, {oid}::oid::int4),
+                    pg_try_advisory_lock_shared({TABLE_KEY}, hashtext({oid}::oid::regclass::text));"
             );
         }
     }
@@ -73,7 +76,7 @@ pub(super) async fn find(db: &mut Connection, state: &State) -> Result<Vec<Strin
         "{PREAMBLE} WITH held AS (SELECT classid, objid FROM pg_locks WHERE locktype = 'advisory' AND pid = {process})
         SELECT prrelid, pg_has_role(role.objid, pubowner, 'USAGE')
         FROM pg_publication p JOIN pg_publication_rel ON prpubid = p.oid JOIN held role ON role.classid = {ROLE_KEY}
-        WHERE p.oid = {} AND (hashtext(prrelid::regclass::text)::oid IN (SELECT objid FROM held WHERE classid = {TABLE_KEY})
+        WHERE p.oid = {} AND (ARRAY[prrelid, hashtext(prrelid::regclass::text)::oid] && ARRAY(SELECT objid FROM held WHERE classid = {TABLE_KEY})
             OR NOT pg_has_role(role.objid, pubowner, 'USAGE') AND NOT has_table_privilege(role.objid, prrelid, 'SELECT')
                 AND has_any_column_privilege(role.objid, prrelid, 'SELECT'))
         ORDER BY prrelid",
