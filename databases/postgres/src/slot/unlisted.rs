@@ -17,7 +17,7 @@ use crate::error::Error;
 const ROLE_KEY: u32 = 0x6b76_7700;
 /// The first key of the locks on the oid and on the name of a table that must have a list.
 ///
-/// `--columns` follows the oid through a rename, and the name to a table that is recreated.
+/// The oid finds the table after a rename. The name finds it after it is recreated.
 const TABLE_KEY: u32 = ROLE_KEY + 1;
 
 /// Takes the locks. The `stream` must not have started.
