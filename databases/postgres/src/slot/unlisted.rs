@@ -20,7 +20,7 @@ const ROLE_KEY: u32 = 0x6b76_7700;
 /// The oid finds the table after a rename. The name finds it after it is recreated.
 const TABLE_KEY: u32 = ROLE_KEY + 1;
 
-/// Takes the locks. The `stream` must not have started.
+/// Takes the locks that name the consumer's role and tables. The `stream` must not have started, because it then accepts no SQL.
 pub(super) async fn report(
     db: &mut Connection,
     stream: &mut Connection,
@@ -46,7 +46,8 @@ pub(super) async fn report(
     for member in &publication.members {
         let oid = member.oid;
         let needs_list = if publication.is_own {
-            // An owner records the columns that it hides, but not those that it shows beyond an earlier release's.
+            // An owner records its omissions, so `status` already sees those. After an upgrade without a list, it may also show
+            // columns that the earlier release has hidden, and the record does not say so.
             expects_fewer_columns(state, oid)
                 && outdated::advise_consumer(state, oid, slot, rights).is_some()
         } else {
@@ -92,7 +93,7 @@ pub(super) async fn find(db: &mut Connection, state: &State) -> Result<Vec<Strin
         let Some((name, record, _)) = outdated::look_up(state, oid) else {
             continue;
         };
-        // A load since the owner's start has replaced the earlier release's columns.
+        // The owner's lock is obsolete once a new load has replaced the fingerprint of the earlier release.
         let is_loaded_again = is_owner == "t" && !expects_fewer_columns(state, oid);
         if !record.lists.contains_key(&oid) && !is_loaded_again {
             advice.push(format!(
