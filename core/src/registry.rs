@@ -9,6 +9,7 @@
 //! | --- | --- | --- | --- |
 //! | one table under one read guard per segment, with a fast, randomly seeded hash | a concurrent map with SipHash | locking is paid per segment instead of per key | w3 |
 //! | lookups run in rounds, from 2,048 parts upward | one lookup after another | the cache misses of a round overlap | w3 |
+//! | queues are prefetched in groups, from 2,048 parts upward | locking one after the other | a lock waits for its cache miss, and lets no other miss overlap | loaded |
 //! | 64-byte buckets hold rows beside their tags | hashbrown's separate tags | a lookup touches one cache line | w6 |
 //! | one hash table per prefix length | a radix trie, or splitting at `/` | it was fastest at every size, from a thousand to a million prefixes | w6 |
 //! | a treap for ranges | the `iset` crate | lookups were faster at every size | |
@@ -66,8 +67,19 @@ struct Registration {
     hash: u32,
     /// A copy of the queue's filter.
     filter: Filter,
+    is_union: bool,
     /// Which of the two indexes has the slot.
     is_parked: bool,
+}
+
+/// The watcher that has a part.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Owner {
+    /// The slot of its first part, which stands for the watcher.
+    pub(crate) slot: Slot,
+    pub(crate) filter: Filter,
+    /// Whether its selector has further parts.
+    pub(crate) is_union: bool,
 }
 
 impl Parts for Slab<Registration> {
@@ -85,8 +97,6 @@ impl Parts for Slab<Registration> {
 pub(crate) struct LookupBuffers {
     probes: Vec<Probe>,
     hits: Vec<Hit>,
-    /// The kind of each key's change, by the number of the key.
-    kinds: Vec<EventKind>,
 }
 
 /// The registered watchers and their index.
@@ -166,6 +176,7 @@ impl Registry {
                 position: 0,
                 hash,
                 filter: queue.filter,
+                is_union,
                 is_parked: false,
             });
             self.link(slot, false, interest, hasher);
@@ -379,24 +390,10 @@ impl Registry {
         registrations.filter_map(|(_, it)| keys.overlaps(&it.part).then_some(&it.queue))
     }
 
-    /// Calls `found` with the key's index and the watcher, for every watcher that wants a change to one of these
-    /// keys. The calls are in the order of the keys. A watcher is found once for each part of its selector that
-    /// matches.
-    pub(crate) fn matching<'a>(
-        &self,
-        keys: impl Iterator<Item = (&'a [u8], EventKind)> + Clone,
-        hasher: &KeyHasher,
-        buffers: &mut LookupBuffers,
-        mut found: impl FnMut(usize, Slot),
-    ) {
-        self.matching_parts(keys, hasher, buffers, |nth, kind, slots| {
-            self.wanting(slots, kind, |watcher| found(nth, watcher));
-        });
-    }
-
-    /// Like [`matching`](Self::matching), but calls `found` once for all slots of equal parts, whatever their filters.
+    /// Calls `found` for each distinct part that matches one of these keys, in the order of the keys. It gets the key's
+    /// index, its kind of change, and the slots of all equal parts, whatever their filters.
     #[inline(always)]
-    pub(crate) fn matching_parts<'a>(
+    pub(crate) fn matching<'a>(
         &self,
         keys: impl Iterator<Item = (&'a [u8], EventKind)> + Clone,
         hasher: &KeyHasher,
@@ -419,7 +416,7 @@ impl Registry {
         }
     }
 
-    /// Like [`matching`](Self::matching) for one key, which has no cache misses to overlap.
+    /// Calls `found` for each watcher that wants this change. One key has no cache misses to overlap.
     pub(crate) fn matching_one(
         &self,
         (key, kind): (&[u8], EventKind),
@@ -428,19 +425,13 @@ impl Registry {
     ) {
         self.index
             .matching_one(key, &self.registrations, hasher, |slots| {
-                self.wanting(slots, kind, &mut found);
+                for &slot in slots {
+                    let watcher = self.watcher_of(slot);
+                    if watcher.filter.passes(kind) {
+                        found(watcher.slot);
+                    }
+                }
             });
-    }
-
-    /// Calls `found` for the watcher of each slot whose filter passes this kind of change.
-    #[inline(always)]
-    fn wanting(&self, slots: &[Slot], kind: EventKind, mut found: impl FnMut(Slot)) {
-        for &slot in slots {
-            let registration = &self.registrations[slot];
-            if registration.filter.passes(kind) {
-                found(registration.watcher);
-            }
-        }
     }
 
     /// Collects the hits of these keys, key by key.
@@ -451,11 +442,7 @@ impl Registry {
         buffers: &mut LookupBuffers,
     ) {
         let index = &self.index;
-        let LookupBuffers {
-            probes,
-            hits,
-            kinds,
-        } = buffers;
+        let LookupBuffers { probes, hits } = buffers;
         hits.clear();
         if self.registrations.len() < PREFETCH_PARTS {
             for (nth, (key, _)) in (0..).zip(keys) {
@@ -464,33 +451,30 @@ impl Registry {
             return;
         }
         probes.clear();
-        kinds.clear();
-        for (nth, (key, kind)) in (0..).zip(keys) {
-            kinds.push(kind);
+        for (nth, (key, _)) in (0..).zip(keys) {
             index.probes(nth, key, hasher, |probe| probes.push(probe));
         }
         prefetch(probes.iter().map(|&probe| index.prefetch(probe)));
         hits.extend(probes.iter().filter_map(|&probe| index.probe(probe)));
-        self.prefetch_hits(hits, kinds);
+        self.prefetch_hits(hits);
     }
 
-    /// Prefetches the memory that the look-up will read for these hits, and the queues of the watchers that want
-    /// such a change. The look-up of one key waits for memory several times in sequence; here the waits of all
-    /// keys overlap.
+    /// Prefetches the memory that the look-up will read for these hits. The look-up of one key waits for memory several
+    /// times in sequence; here the waits of all keys overlap.
     ///
     /// Each step has a loop of its own: the shorter a loop, the more of its iterations overlap.
-    fn prefetch_hits(&self, hits: &[Hit], kinds: &[EventKind]) {
+    fn prefetch_hits(&self, hits: &[Hit]) {
         let slots = || hits.iter().map(|hit| self.index.candidate(hit));
         prefetch(slots().map(|slot| self.registrations[slot].filter as usize));
         let keys = slots().map(|slot| self.registrations.bytes(slot).first().copied());
         prefetch(keys.map(|first| usize::from(first.unwrap_or(0))));
-        let kinds = hits.iter().map(|hit| kinds[hit.nth as usize]);
-        let wanting = slots().zip(kinds).filter_map(|(slot, kind)| {
-            let registration = &self.registrations[slot];
-            let wants = registration.filter.passes(kind);
-            wants.then(|| registration.queue.prefetch())
-        });
-        prefetch(wanting);
+    }
+
+    /// Prefetches the queues of these watchers. Locking a queue waits for all earlier reads, so misses cannot overlap later.
+    pub(crate) fn prefetch_queues(&self, watchers: impl Iterator<Item = Slot>) {
+        if self.registrations.len() >= PREFETCH_PARTS {
+            prefetch(watchers.map(|watcher| self.queue(watcher).prefetch()));
+        }
     }
 
     pub(crate) fn queue(&self, watcher: Slot) -> &Arc<Queue> {
@@ -502,10 +486,15 @@ impl Registry {
         self.registrations.len()
     }
 
-    /// The watcher that has the part in this slot, and its filter.
-    pub(crate) fn watcher_of(&self, slot: Slot) -> (Slot, Filter) {
+    /// The watcher that has the part in this slot.
+    #[inline(always)]
+    pub(crate) fn watcher_of(&self, slot: Slot) -> Owner {
         let registration = &self.registrations[slot];
-        (registration.watcher, registration.filter)
+        Owner {
+            slot: registration.watcher,
+            filter: registration.filter,
+            is_union: registration.is_union,
+        }
     }
 
     /// See [`Fragile::max_burst`].

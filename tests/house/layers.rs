@@ -13,7 +13,7 @@ pub(crate) const ENGINE: Layers = &[
     "pipeline",
     "deferred scratch",
     "ingress",
-    "chunk config large_match message_batch numbering replay_source revisions spares stragglers waiters",
+    "chunk config matcher message_batch numbering replay_source revisions spares stragglers waiters",
 ];
 
 /// The directory of each package, with its layers.

@@ -42,7 +42,7 @@ impl Pipeline {
         state: &mut DispatchState,
         deferred: &mut Deferred,
     ) -> Option<Queued<'_>> {
-        debug_assert!(state.matched.is_empty() && state.cancelled.is_empty());
+        debug_assert!(state.cancelled.is_empty());
         match self.next_few(state) {
             Some(few) => Some(self.dispatch_segment(state, few, deferred)),
             None => self.dispatch_batch(state, deferred),
@@ -136,15 +136,16 @@ impl Pipeline {
                 .settle(&self.registry, &self.interest, &self.hasher);
         }
         let registry = self.registry.read();
-        state.find_matches(&registry, &self.hasher, &segment.records);
         let mut queued = 0;
         let mut last_served = None;
         let mut last_woken = None;
         let mut copies = Copies::new(segment);
-        for (watcher, picking) in state.matched.drain(..) {
-            state.slot_marks[watcher as usize] = 0;
+        for (watcher, picks) in state
+            .matcher
+            .find(&registry, &self.hasher, &segment.records)
+        {
             let queue = registry.queue(watcher);
-            let enqueued = queue.enqueue(Run::new(segment, picking), &mut copies);
+            let enqueued = queue.enqueue(Run::new(segment, picks), &mut copies);
             if enqueued.was_behind {
                 state.stragglers.add(&registry, watcher);
             }
@@ -317,11 +318,12 @@ impl Pipeline {
     ) {
         let registry = self.registry.read();
         if let Some(segment) = difference {
-            state.find_matches(&registry, &self.hasher, &segment.records);
             let mut copies = Copies::new(segment);
-            for (watcher, picking) in state.matched.drain(..) {
-                state.slot_marks[watcher as usize] = 0;
-                let run = Some(Run::new(segment, picking));
+            for (watcher, picks) in state
+                .matcher
+                .find(&registry, &self.hasher, &segment.records)
+            {
+                let run = Some(Run::new(segment, picks));
                 let queue = registry.queue(watcher);
                 if queue.enqueue_gap(gap, run, &mut copies, &mut deferred.wakes) {
                     self.counters.fell_behind.add_unshared(1);

@@ -57,6 +57,7 @@ impl Runs {
         }
     }
 
+    #[inline]
     pub(crate) fn pop_front(&mut self) -> Option<Run> {
         let next = self.more.as_mut().and_then(|more| {
             let next = more.runs.pop_front()?;
@@ -88,12 +89,12 @@ impl Runs {
 mod tests {
     use super::*;
     use crate::change::Change;
-    use crate::log::segment::{Picking, Segment};
+    use crate::log::segment::{Picks, Segment};
 
     fn run(revision: Revision) -> Run {
         let changes = [(revision, Change::put("k", "v"))];
         let segment = Segment::new(0, changes.into_iter().collect());
-        Run::new(&segment, Picking::new(0..1))
+        Run::new(&segment, Picks::from(0..1))
     }
 
     #[test]

@@ -24,8 +24,7 @@ use crate::log::records::{Record, Records};
 use crate::options::Filter;
 use crate::selector::{Part, Selector};
 pub(crate) use copies::Copies;
-pub(crate) use picks::Picking;
-use picks::Picks;
+pub(crate) use picks::{Picking, Picks};
 pub(crate) use shared_runs::{Selections, SharedRuns};
 
 /// The number of events gathered into one segment, unless one transaction is larger.
@@ -123,7 +122,7 @@ impl Segment {
                 });
             }
             found.sort_unstable();
-            let run = Picking::from_sorted(&found).map(|picking| Run::new(self, picking));
+            let run = Picks::from_sorted(&found).map(|picks| Run::new(self, picks));
             return (run, cost);
         }
         (self.select(filter, selector, skip), records.len())
@@ -133,7 +132,7 @@ impl Segment {
     fn pick(&self, mut spans: impl Iterator<Item = Range<u32>>) -> Option<Run> {
         let mut picking = Picking::new(spans.next()?);
         spans.for_each(|span| picking.add(span));
-        Some(Run::new(self, picking))
+        Some(Run::new(self, picking.share()))
     }
 }
 
@@ -148,20 +147,20 @@ pub(crate) struct Run {
 const SPARSE_FACTOR: usize = 8;
 /// Segments below this size are not worth detaching from. A default queue can hold one per event.
 const MIN_DETACH_BYTES: usize = 2 * 1024;
-/// For fewer records, the search for an equal run takes longer than a copy.
-const MIN_SHARED: usize = 8;
+/// For fewer records, a copy is so cheap that sharing gains nothing.
+pub(crate) const MIN_SHARED: usize = 8;
 
 impl Run {
     #[inline(always)]
-    pub(crate) fn new(segment: &Segment, picking: Picking) -> Self {
-        Self::from_records(&segment.records, picking)
+    pub(crate) fn new(segment: &Segment, picks: Picks) -> Self {
+        Self::from_records(&segment.records, picks)
     }
 
     #[inline(always)]
-    pub(crate) fn from_records(records: &Arc<Records>, picking: Picking) -> Self {
+    pub(crate) fn from_records(records: &Arc<Records>, picks: Picks) -> Self {
         Self {
             records: Arc::clone(records),
-            picks: picking.finish(),
+            picks,
         }
     }
 
@@ -385,21 +384,20 @@ mod tests {
     }
 
     #[test]
-    fn picks_stay_a_span_while_adjacent_and_hold_nothing_twice() {
+    fn picks_stay_a_span_while_adjacent() {
         let mut picking = Picking::new(1..2);
         picking.add(2..3);
-        picking.add(2..3);
-        assert!(matches!(picking, Picking::Span { start: 1, end: 3 }));
+        assert_eq!(picking.share(), Picks::from(1..3));
         picking.add(4..5);
-        picking.add(4..6);
-        let run = Run::new(&segment(&[1, 2, 3, 4, 5, 6, 7], 0), picking);
+        picking.add(5..6);
+        let run = Run::new(&segment(&[1, 2, 3, 4, 5, 6, 7], 0), picking.share());
         assert_eq!(revisions(&run), [2, 3, 5, 6]);
     }
 
     #[test]
     fn slice_keeps_the_order_and_count_before_counts_lower_revisions() {
         let segment = segment(&[1, 2, 2, 3, 5], 0);
-        let run = Run::new(&segment, Picking::new(0..5));
+        let run = Run::new(&segment, Picks::from(0..5));
         assert_eq!(
             [0, 1, 2, 3, 9].map(|revision| run.count_before(revision)),
             [0, 0, 1, 3, 5]
@@ -411,11 +409,11 @@ mod tests {
     #[test]
     fn sparse_run_of_a_large_segment_is_detached() {
         let segment = segment(&[1, 2, 3, 4, 5, 6, 7, 8, 9, 10], 8 * 1024);
-        let few = Run::new(&segment, Picking::new(3..4)).detach_if_sparse(usize::MAX);
+        let few = Run::new(&segment, Picks::from(3..4)).detach_if_sparse(usize::MAX);
         assert!(!Arc::ptr_eq(&few.records, &segment.records));
         assert_eq!(revisions(&few), [4]);
         assert!(few.bytes() < segment.bytes() / 8);
-        let many = Run::new(&segment, Picking::new(3..6)).detach_if_sparse(usize::MAX);
+        let many = Run::new(&segment, Picks::from(3..6)).detach_if_sparse(usize::MAX);
         assert!(Arc::ptr_eq(&many.records, &segment.records));
         assert_eq!(many.bytes(), segment.bytes());
     }
@@ -429,7 +427,7 @@ mod tests {
                 .collect();
             let run = Run::new(
                 &segment(&revisions, 0),
-                Picking::new(0..revisions.len() as u32),
+                Picks::from(0..revisions.len() as u32),
             );
             for nth in 0..revisions.len() {
                 let end = (nth..revisions.len()).find(|&next| revisions[next] > revisions[nth]);
@@ -442,7 +440,7 @@ mod tests {
     fn run_of_half_its_segment_or_more_is_shared_and_a_smaller_one_detached() {
         let segment = segment(&[1, 1, 1, 1, 1, 1, 1, 1], 1024);
         for (count, shared) in [(8, true), (4, true), (3, false)] {
-            let run = Run::new(&segment, Picking::new(0..count));
+            let run = Run::new(&segment, Picks::from(0..count));
             let run = Copies::default().detach_unless_dense(run, usize::MAX);
             assert_eq!(
                 Arc::ptr_eq(&run.records, &segment.records),
@@ -457,11 +455,11 @@ mod tests {
     fn large_copies_stop_at_the_size_of_their_segment() {
         let segment = segment(&[1; 100], 8 * 1024);
         let is_copied = |run: Run| !Arc::ptr_eq(&run.records, &segment.records);
-        let run = |count| Run::new(&segment, Picking::new(0..count));
+        let run = |count| Run::new(&segment, Picks::from(0..count));
         let capacity = 64 * 1024;
         let mut copies = Copies::new(&segment);
         let mut queue = |span| {
-            let run = Run::new(&segment, Picking::new(span));
+            let run = Run::new(&segment, Picks::from(span));
             is_copied(copies.detach_unless_dense(run, capacity))
         };
         assert_eq!((0..50).filter(|&nth| queue(nth..nth + 10)).count(), 10);

@@ -3,94 +3,81 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The records of a segment that a run holds. They are nearly always adjacent, and then need no
-/// allocation.
+/// The records of a segment that a run holds. Adjacent records need no allocation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Picks {
+pub(crate) enum Picks {
     Span { start: u32, end: u32 },
     List(Arc<[u32]>),
 }
 
 impl Picks {
+    /// Picks these indexes, which must be distinct. `None` if there are none.
+    pub(crate) fn from_sorted(indexes: &[u32]) -> Option<Self> {
+        let span = *indexes.first()?..*indexes.last()? + 1;
+        if span.len() == indexes.len() {
+            return Some(span.into());
+        }
+        Some(Self::List(indexes.into()))
+    }
+
     /// Whether this is a list that has another owner.
     pub(super) fn is_shared(&self) -> bool {
         matches!(self, Self::List(list) if Arc::strong_count(list) > 1)
     }
 }
 
+impl From<Range<u32>> for Picks {
+    fn from(Range { start, end }: Range<u32>) -> Self {
+        Self::Span { start, end }
+    }
+}
+
 /// Collects picks in growing order.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) enum Picking {
-    Span {
-        start: u32,
-        end: u32,
-    },
-    List(Vec<u32>),
-    /// A list that all clones share.
-    Shared(Arc<[u32]>),
+    Finished(Picks),
+    Growing(Vec<u32>),
 }
 
 impl Picking {
     pub(crate) fn new(span: Range<u32>) -> Self {
-        Self::Span {
-            start: span.start,
-            end: span.end,
-        }
+        Self::Finished(span.into())
     }
 
-    /// Picks these indexes, which must be distinct. `None` if there are none.
-    pub(crate) fn from_sorted(indexes: &[u32]) -> Option<Self> {
-        let span = *indexes.first()?..*indexes.last()? + 1;
-        if span.len() == indexes.len() {
-            return Some(Self::new(span));
-        }
-        Some(Self::Shared(indexes.into()))
-    }
-
-    /// Adds the records of `span`, which must not start before the span added last. Records that
-    /// are picked already are not added again.
+    /// Adds the records of `span`, which must follow all earlier ones.
     pub(crate) fn add(&mut self, span: Range<u32>) {
         match self {
-            Self::Span { end, .. } if span.end <= *end => {}
-            Self::Span { end, .. } if span.start <= *end => *end = span.end,
-            Self::List(list) => {
-                let next = list.last().map_or(0, |last| last + 1);
-                list.extend(span.start.max(next)..span.end);
+            Self::Finished(Picks::Span { end, .. }) if span.start == *end => *end = span.end,
+            Self::Finished(_) => {
+                // Most lists stay this short, and then never grow.
+                let mut list = Vec::with_capacity(8);
+                self.append_to(&mut list);
+                list.extend(span);
+                *self = Self::Growing(list);
             }
-            Self::Span { .. } | Self::Shared(_) => self.start_list(span),
+            Self::Growing(list) => list.extend(span),
         }
-    }
-
-    fn start_list(&mut self, span: Range<u32>) {
-        // Most lists stay this short, and then never grow.
-        let mut list = Vec::with_capacity(8);
-        self.append_to(&mut list);
-        *self = Self::List(list);
-        self.add(span);
     }
 
     /// Appends the picked indexes to `indexes`.
     pub(crate) fn append_to(&self, indexes: &mut Vec<u32>) {
         match self {
-            Self::Span { start, end } => indexes.extend(*start..*end),
-            Self::List(list) => indexes.extend_from_slice(list),
-            Self::Shared(list) => indexes.extend_from_slice(list),
+            Self::Finished(Picks::Span { start, end }) => indexes.extend(*start..*end),
+            Self::Finished(Picks::List(list)) => indexes.extend_from_slice(list),
+            Self::Growing(list) => indexes.extend_from_slice(list),
         }
     }
 
-    /// Lets later clones share the list.
-    pub(crate) fn share(&mut self) {
-        if let Self::List(list) = self {
-            *self = Self::Shared(list[..].into());
-        }
-    }
-
+    /// The picks so far. The results of all calls share one list.
     #[inline(always)]
-    pub(super) fn finish(self) -> Picks {
+    pub(crate) fn share(&mut self) -> Picks {
         match self {
-            Self::Span { start, end } => Picks::Span { start, end },
-            Self::List(list) => Picks::List(list.into()),
-            Self::Shared(list) => Picks::List(list),
+            Self::Finished(picks) => picks.clone(),
+            Self::Growing(list) => {
+                let picks = Picks::List(list[..].into());
+                *self = Self::Finished(picks.clone());
+                picks
+            }
         }
     }
 }

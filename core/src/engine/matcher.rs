@@ -1,0 +1,292 @@
+//! The match of a segment against the registry: which watchers get which records.
+//!
+//! A list of records per watcher would take time and memory in proportion to the records times the watchers. The matcher
+//! therefore collects one list per distinct *part* of a selector, such as a key or a prefix, and then hands the lists out:
+//!
+//! ```text
+//!   records      0 a │ 1 b │ 2 a │ 3 c
+//!   parts        a: 0 2      b: 1      c: 3
+//!   watchers     all watchers of a share its list; those of any(a, c) share the merged list 0 2 3
+//! ```
+
+use std::ops::Range;
+
+use foldhash::HashMap;
+
+use crate::change::EventKind;
+use crate::log::records::Records;
+use crate::log::segment::{LARGE_EVENTS, Picking, Picks, SEGMENT_EVENTS};
+use crate::options::Filter;
+use crate::registry::key_hash::KeyHasher;
+use crate::registry::slab::Slot;
+use crate::registry::{LookupBuffers, Registry};
+
+/// Buffers are kept for four times the number of slots in use, or this number if that is larger.
+const MIN_SLOTS: usize = 64;
+
+/// The number of queues that are prefetched together.
+const PREFETCHED: usize = 64;
+
+/// Reusable buffers, which carry nothing from one segment to the next.
+#[derive(Debug, Default)]
+pub(crate) struct Matcher {
+    lookup: LookupBuffers,
+    /// Spans of records with one key and kind, looked up together.
+    spans: Vec<Range<u32>>,
+    parts: MatchingParts,
+    matched: Vec<(Slot, Picks)>,
+}
+
+#[derive(Debug, Default)]
+struct MatchingParts {
+    /// By the first slot of a part: 1 + its index in `lists`, or 0.
+    marks: Vec<u32>,
+    /// The first slot of each part, and its records.
+    lists: Vec<(Slot, Picking)>,
+    /// The watchers that get a list as it is, each with its index in `lists`.
+    plain: Vec<(Slot, u32)>,
+    /// The watchers with a union or a filter, once for each of their parts that matches.
+    mixed: Vec<(Slot, u32)>,
+}
+
+impl Matcher {
+    /// Finds the watchers that want any of these records, each with its records.
+    #[inline]
+    pub(crate) fn find(
+        &mut self,
+        registry: &Registry,
+        hasher: &KeyHasher,
+        records: &Records,
+    ) -> impl Iterator<Item = (Slot, Picks)> {
+        if self.parts.marks.len() != registry.slots() {
+            self.resize(registry.slots());
+        }
+        if let [only] = &records[..] {
+            // The parts of one selector never overlap, so this finds each watcher once.
+            registry.matching_one(records.head(only), hasher, |watcher| {
+                self.matched.push((watcher, Picks::from(0..1)));
+            });
+        } else {
+            self.find_parts(registry, hasher, records);
+            self.parts.hand_out(registry, records, &mut self.matched);
+        }
+        let mut matched = self.matched.drain(..);
+        (0_usize..).map_while(move |nth| {
+            if nth % PREFETCHED == 0 {
+                let next = matched.as_slice().iter().take(PREFETCHED);
+                registry.prefetch_queues(next.map(|(watcher, _)| *watcher));
+            }
+            matched.next()
+        })
+    }
+
+    fn find_parts(&mut self, registry: &Registry, hasher: &KeyHasher, records: &Records) {
+        let mut left = records.spans(0);
+        loop {
+            // In rounds, because a transaction may be larger than the CPU's caches.
+            self.spans.clear();
+            self.spans.extend(left.by_ref().take(SEGMENT_EVENTS));
+            let spans = &self.spans;
+            let keys = spans
+                .iter()
+                .map(|span| records.head(&records[span.start as usize]));
+            registry.matching(keys, hasher, &mut self.lookup, |nth, kind, slots| {
+                self.parts.add(registry, slots, kind, spans[nth].clone());
+            });
+            if spans.len() < SEGMENT_EVENTS {
+                return;
+            }
+        }
+    }
+
+    /// Sizes the buffers for this many slots, and gives back the memory of a crowd that has left.
+    fn resize(&mut self, slots: usize) {
+        self.parts.marks.resize(slots, 0);
+        let most = 4 * slots.max(MIN_SLOTS);
+        self.parts.marks.shrink_to(most);
+        self.parts.shrink_to(most);
+        self.matched.shrink_to(most);
+    }
+}
+
+impl MatchingParts {
+    /// Records that the equal parts in these slots match a span of this kind of change.
+    #[inline(always)]
+    fn add(&mut self, registry: &Registry, slots: &[Slot], kind: EventKind, span: Range<u32>) {
+        // A part with one watcher gets no records that its filter refuses, so its list needs no second pass.
+        let is_private = slots.len() == 1;
+        if is_private && !registry.watcher_of(slots[0]).filter.passes(kind) {
+            return;
+        }
+        let mark = &mut self.marks[slots[0] as usize];
+        if *mark > 0 {
+            return self.lists[*mark as usize - 1].1.add(span);
+        }
+        let list = self.lists.len() as u32;
+        *mark = list + 1;
+        self.lists.push((slots[0], Picking::new(span)));
+        for &slot in slots {
+            let watcher = registry.watcher_of(slot);
+            if !watcher.is_union && (is_private || watcher.filter == Filter::All) {
+                self.plain.push((watcher.slot, list));
+            } else {
+                self.mixed.push((watcher.slot, list));
+            }
+        }
+    }
+
+    /// Adds each watcher with its records to `matched`, and forgets the parts.
+    fn hand_out(
+        &mut self,
+        registry: &Registry,
+        records: &Records,
+        matched: &mut Vec<(Slot, Picks)>,
+    ) {
+        for (watcher, list) in self.plain.drain(..) {
+            matched.push((watcher, self.lists[list as usize].1.share()));
+        }
+        if !self.mixed.is_empty() {
+            self.hand_out_mixed(registry, records, matched);
+        }
+        for (slot, _) in self.lists.drain(..) {
+            self.marks[slot as usize] = 0;
+        }
+        if records.len() > LARGE_EVENTS {
+            self.shrink_to(SEGMENT_EVENTS);
+        }
+    }
+
+    /// Merges the lists of unions and applies filters, once for all watchers with the same filter and matching parts.
+    fn hand_out_mixed(
+        &mut self,
+        registry: &Registry,
+        records: &Records,
+        matched: &mut Vec<(Slot, Picks)>,
+    ) {
+        self.mixed.sort_unstable();
+        let all_lists: Vec<u32> = self.mixed.iter().map(|(_, list)| *list).collect();
+        let mut left = &all_lists[..];
+        let mut merged: HashMap<(Filter, &[u32]), Option<Picks>> = HashMap::default();
+        let mut indexes = Vec::new();
+        for own in self.mixed.chunk_by(|one, next| one.0 == next.0) {
+            let watcher = registry.watcher_of(own[0].0);
+            let lists;
+            (lists, left) = left.split_at(own.len());
+            if let (Filter::All, &[only]) = (watcher.filter, lists) {
+                matched.push((watcher.slot, self.lists[only as usize].1.share()));
+                continue;
+            }
+            let picks = merged.entry((watcher.filter, lists)).or_insert_with(|| {
+                indexes.clear();
+                for &list in lists {
+                    self.lists[list as usize].1.append_to(&mut indexes);
+                }
+                indexes.retain(|&index| watcher.filter.passes(records[index as usize].kind()));
+                indexes.sort();
+                Picks::from_sorted(&indexes)
+            });
+            matched.extend(picks.clone().map(|picks| (watcher.slot, picks)));
+        }
+        self.mixed.clear();
+    }
+
+    fn shrink_to(&mut self, capacity: usize) {
+        self.lists.shrink_to(capacity);
+        self.plain.shrink_to(capacity);
+        self.mixed.shrink_to(capacity);
+    }
+}
+
+#[cfg(not(any(kvwatch_loom, kvwatch_shuttle)))]
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::change::Change;
+    use crate::id::WatcherId;
+    use crate::options::Overflow;
+    use crate::random::next;
+    use crate::registry::interest::Interest;
+    use crate::registry::queue::Queue;
+    use crate::selector::Selector;
+
+    /// The picks of each watcher, in the order of the watchers.
+    fn find(
+        matcher: &mut Matcher,
+        watchers: &[(Selector, Filter)],
+        records: &Records,
+    ) -> Vec<Option<Picks>> {
+        let mut registry = Registry::new(usize::MAX, true, true);
+        let interest = Interest::new();
+        let hasher = KeyHasher::default();
+        let register = |(selector, filter): &(Selector, Filter)| {
+            let queue = Queue::new(WatcherId(1), *filter, false, Overflow::CatchUp, 1, 1);
+            registry.insert(&Arc::new(queue), selector, &interest, &hasher)
+        };
+        let slots = Vec::from_iter(watchers.iter().map(register));
+        let mut found = BTreeMap::new();
+        for (slot, picks) in matcher.find(&registry, &hasher, records) {
+            assert!(found.insert(slot, picks).is_none(), "{slot} came twice");
+        }
+        slots.iter().map(|slot| found.remove(slot)).collect()
+    }
+
+    #[test]
+    fn equal_watchers_share_a_list_at_any_size() {
+        let kinds = [
+            (Selector::exact("0"), Filter::All),
+            (Selector::prefix("1"), Filter::All),
+            (Selector::exact("0"), Filter::Puts),
+            (Selector::any(["0", "2"]), Filter::All),
+        ];
+        let watchers = Vec::from_iter(kinds.iter().cycle().take(40).cloned());
+        for events in [8, 256, 2_000] {
+            let changes = (0..events).map(|nth| (nth + 1, Change::put((nth % 4).to_string(), "")));
+            let found = find(&mut Matcher::default(), &watchers, &changes.collect());
+            let list = |nth: usize| match &found[nth] {
+                Some(Picks::List(list)) => list,
+                other => panic!("{other:?}"),
+            };
+            for nth in 0..watchers.len() {
+                assert!(Arc::ptr_eq(list(nth), list(nth % kinds.len())), "{events}");
+            }
+        }
+    }
+
+    #[test]
+    fn finds_the_same_records_as_a_scan() {
+        let mut matcher = Matcher::default();
+        let mut seed = 1;
+        let mut below = |bound: u64| next(&mut seed) % bound;
+        for round in 0..200 {
+            let mut watchers = Vec::new();
+            for _ in 0..1 + below(30) {
+                let parts = (0..1 + below(3)).map(|_| match below(4) {
+                    0 => Selector::prefix(below(3).to_string()),
+                    1 => Selector::range(below(2).to_string().."25".to_owned()),
+                    _ => Selector::exact(below(30).to_string()),
+                });
+                let selector = Selector::any(Vec::from_iter(parts));
+                let filters = [Filter::All, Filter::All, Filter::Puts, Filter::Deletes];
+                watchers.push((selector, filters[below(4) as usize]));
+            }
+            let events = [1, 2, 20, 256, 600][round % 5];
+            let change = |revision| match (below(30).to_string(), below(3)) {
+                (key, 0) => (revision, Change::delete(key)),
+                (key, _) => (revision, Change::put(key, "")),
+            };
+            let records: Records = (1..=events).map(change).collect();
+            let scan = |(selector, filter): &(Selector, Filter)| {
+                let wanted = (0..events as u32).filter(|&nth| {
+                    let (key, kind) = records.head(&records[nth as usize]);
+                    filter.passes(kind) && selector.matches(key)
+                });
+                Picks::from_sorted(&Vec::from_iter(wanted))
+            };
+            let scanned = Vec::from_iter(watchers.iter().map(scan));
+            assert_eq!(find(&mut matcher, &watchers, &records), scanned, "{round}");
+        }
+    }
+}
