@@ -312,6 +312,7 @@ impl Watcher {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// # }).unwrap();
     /// ```
+    #[inline]
     pub fn poll_recv(&mut self, cx: &mut Context<'_>) -> Poll<Result<Event, RecvError>> {
         match self.receiver.poll_fill(cx, None) {
             Poll::Ready(Ok(())) => Poll::Ready(Ok(self.receiver.pop())),

@@ -117,15 +117,19 @@ impl Drop for SharedBytes {
 }
 
 /// The events of a segment, in order. They are gathered first, then shared.
+///
+/// Each delivery changes the reference count, which precedes these fields. Those that a delivery reads therefore come last, in
+/// another cache line.
 #[derive(Debug, Default)]
+#[repr(C)]
 pub(crate) struct Records {
-    list: Vec<Record>,
-    bytes: Vec<u8>,
-    shared: SharedBytes,
-    /// The sum of the lengths in `shared`.
-    shared_bytes: usize,
     /// The ends of all [spans](Self::spans), if they were found in advance; otherwise empty.
     span_ends: Vec<u32>,
+    shared: SharedBytes,
+    list: Vec<Record>,
+    bytes: Vec<u8>,
+    /// The sum of the lengths in `shared`.
+    shared_bytes: usize,
     /// The epoch of the engine that the events come from, once they are shared.
     epoch: u64,
     /// Only a [proxy](Self::proxy) has this, and no events of its own.

@@ -72,6 +72,7 @@ impl Scheduler {
     }
 
     /// Whether another thread leaves its events to this watcher.
+    #[inline]
     fn is_relied_on(&self, watcher: Slot) -> bool {
         // A publisher on this very thread cannot run while the watcher spins.
         self.baton.is_batching()
@@ -81,12 +82,18 @@ impl Scheduler {
     }
 
     /// Spins for the holder's next events, or else gives up its baton. Returns whether its queue has news.
+    #[inline]
     fn spin_or_release_baton(&self, watcher: Slot, queue: &Queue, max_spin: Duration) -> bool {
         // The watcher will sleep, so the publisher must not start to rely on it.
         if !self.is_relied_on(watcher) {
             self.baton.release(watcher);
             return false;
         }
+        self.spin_as_holder(watcher, queue, max_spin)
+    }
+
+    #[inline(never)]
+    fn spin_as_holder(&self, watcher: Slot, queue: &Queue, max_spin: Duration) -> bool {
         // Spinning needs both time and a spare core.
         if !max_spin.is_zero()
             && let Some(_permit) = self.spinners.begin()
@@ -154,6 +161,7 @@ impl Scheduler {
 /// # Taking left events
 impl Scheduler {
     /// Takes one step for any watcher that has run out of events, if that does not stall the publisher. Returns whether it did.
+    #[inline]
     pub(crate) fn help_publisher(&self) -> bool {
         if !self.baton.is_batching() {
             return false;

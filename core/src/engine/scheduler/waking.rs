@@ -218,7 +218,9 @@ mod tests {
             let runtime = tokio::runtime::Builder::new_current_thread().build();
             let on_worker = async { handed_over(Mode::Thread, 300, slow) };
             let woken = 300 - runtime.unwrap().block_on(on_worker);
-            assert_eq!(WAKING_BUDGET / 4 * woken as u32, STALL);
+            // The time is up after 100 wakes, and the clock is read after 96 and 128.
+            assert_eq!(WAKING_BUDGET / 4 * 100, STALL);
+            assert_eq!(woken, 128);
         }
     }
 }
