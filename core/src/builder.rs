@@ -136,7 +136,7 @@ impl Builder {
 
     /// Sets the maximum number of bytes that a watcher's queue keeps in memory. Default: 1 MiB.
     /// [`WatchOptions::capacity_bytes`](crate::WatchOptions::capacity_bytes) overrides it for one
-    /// watcher.
+    /// watcher, and says how far a large transaction can exceed it.
     pub fn queue_bytes(mut self, bytes: usize) -> Self {
         self.config.queue_bytes = bytes;
         self

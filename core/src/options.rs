@@ -216,8 +216,10 @@ impl WatchOptions {
     ///
     /// An empty queue can exceed the limit in two ways. It accepts one transaction of any size. It also accepts
     /// events that share their allocation with other events, and can then keep up to twice this amount in memory.
-    /// If a transaction has more matching events than the queue's [`capacity`](Self::capacity), the watcher may keep
-    /// that whole transaction in memory until it has received them. It shares that memory with other watchers.
+    ///
+    /// Beyond the limit, a queue may keep one whole transaction of over 512 events in memory, if the watcher matches at
+    /// least eight of them. All watchers share that memory, whereas their own copies would multiply it. A stalled watcher
+    /// thus holds this many bytes and one such transaction, and at most as much again in events that it has begun to receive.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, WatchOptions};

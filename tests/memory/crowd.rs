@@ -107,7 +107,7 @@ fn bounded_different_watchers_do_not_multiply_a_commit() {
     let _alone = ALONE.lock();
     for resumes in [false, true] {
         let commit = held_by_different_watchers(1, resumes);
-        for shared in [300, 1_000] {
+        for shared in [100, 250, 300, 1_000] {
             let held = held_by_different_watchers(shared, resumes);
             assert!(held < 3 * commit, "{shared}: {held} and {commit} bytes");
         }

@@ -13,7 +13,7 @@ use crate::log::history::blocks::Block;
 use crate::log::history::{STEP_BYTES, Step};
 use crate::log::key_order::SEARCH_COST;
 use crate::log::runs::Runs;
-use crate::log::segment::{Run, SEGMENT_EVENTS, Segment, Selections};
+use crate::log::segment::{MIN_SHARED, Run, SEGMENT_EVENTS, Segment, Selections};
 use crate::registry::queue::{Advanced, Queue, Unread};
 use crate::registry::slab::Slot;
 use crate::selector::Selector;
@@ -167,10 +167,10 @@ impl HistoryCursor {
         let run = if run.is_worth_sharing() {
             let selections = reading.engine.pipeline().shared_runs.selections(&run);
             let rare = self.rare.get_or_insert_default();
-            let is_free = !reading.queue.is_overfilled_by(&run);
-            rare.selections
-                .insert(selections)
-                .share(run, max_bytes, is_free)
+            rare.selections.insert(selections).share(run, max_bytes)
+        } else if run.len() >= MIN_SHARED && reading.queue.may_share(run.bytes()) {
+            // A copy would cost more than the delivery, and each watcher of a crowd would make the same one.
+            run
         } else {
             run.detach_if_sparse(max_bytes)
         };

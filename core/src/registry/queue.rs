@@ -80,7 +80,7 @@ struct State {
     events: u32,
     /// The first revision that was neither queued nor read from the history.
     next: Revision,
-    /// The bytes that the queued runs keep in memory.
+    /// The bytes that the queued runs keep in memory, apart from the [kept](Self::kept) one.
     bytes: usize,
     runs: Runs,
     waiter: Option<Waiter>,
@@ -126,10 +126,16 @@ impl State {
         self.end == End::of(EndReason::Closed) && !self.cut_off
     }
 
+    /// Whether the watcher is live, and has no end.
+    #[inline]
+    fn is_open(&self) -> bool {
+        !self.reads_history() && self.end == End::NONE
+    }
+
     /// Whether the dispatcher queues for this watcher.
     #[inline]
     fn is_live(&self) -> bool {
-        !self.reads_history() && (self.end == End::NONE || self.is_draining())
+        self.is_open() || (!self.reads_history() && self.is_draining())
     }
 
     /// Called once the last revision of a drain is dispatched. A watcher that is behind reads the rest by itself.
@@ -138,6 +144,20 @@ impl State {
             self.next = self.next.max(self.last() + 1);
         }
         self.cut_off = true;
+    }
+
+    /// The run of a large transaction that the queue keeps without a charge: the first one, if there are several.
+    ///
+    /// Each watcher of a crowd may want slightly different records of a large transaction. Their copies would multiply its
+    /// memory, and a charge for the whole transaction would leave no capacity for later events.
+    fn kept(&self) -> Option<&Run> {
+        self.runs.iter().find(|run| run.is_worth_sharing())
+    }
+
+    /// Whether this run would be the [kept](Self::kept) one.
+    #[inline(always)]
+    fn would_keep(&self, run: &Run) -> bool {
+        run.is_worth_sharing() && self.kept().is_none()
     }
 
     fn first_queued(&self) -> Option<Revision> {
@@ -164,7 +184,21 @@ impl State {
         self.reads_history() || self.first_gap().is_some()
     }
 
+    /// What a watcher with an empty queue does instead of waiting. `None` while a drain waits for its last revision.
+    fn unread_or_ended(&mut self, dispatched: impl Fn() -> Revision) -> Option<Taken> {
+        if self.reads_history() {
+            return Some(Taken::Unread(Unread::History(self.next)));
+        }
+        // A step marks its revision as dispatched a moment before it ends the drain.
+        if self.is_draining() && self.last() <= dispatched() {
+            self.end_drain();
+        }
+        let reason = self.end.reason().filter(|_| !self.is_draining());
+        reason.map(Taken::Ended)
+    }
+
     /// Whether there is nothing to take, nothing to read and no end to report.
+    #[inline]
     fn is_idle(&self) -> bool {
         self.runs.is_empty() && self.first_gap().is_none() && self.is_live()
     }
@@ -285,9 +319,27 @@ impl Queue {
     }
 
     /// Queues this watcher's run of a segment. Called by the dispatcher.
-    #[inline]
-    pub(crate) fn enqueue(&self, mut run: Run, copies: &mut Copies) -> Enqueued {
+    #[inline(always)]
+    pub(crate) fn enqueue(&self, run: Run, copies: &mut Copies) -> Enqueued {
         let mut state = self.state.lock();
+        let is_due = state.is_open() && run.first() >= state.next;
+        if !is_due || !self.has_room_for(&run, &state) {
+            return self.enqueue_part(&mut state, run, copies);
+        }
+        let enqueued = Enqueued {
+            waiter: state.waiter.take(),
+            queued: run.len(),
+            was_empty: state.runs.is_empty(),
+            ..Enqueued::NOTHING
+        };
+        state.next = run.last() + 1;
+        self.push_run(&mut state, run, copies);
+        enqueued
+    }
+
+    /// Queues the part of a run that the watcher still wants, as far as it fits.
+    #[inline(never)]
+    fn enqueue_part(&self, state: &mut State, mut run: Run, copies: &mut Copies) -> Enqueued {
         if !state.is_live() {
             return Enqueued {
                 was_behind: state.reads_history(),
@@ -306,11 +358,11 @@ impl Queue {
             return Enqueued::NOTHING;
         }
         let was_empty = state.runs.is_empty();
-        let fits = self.count_fitting(&run, skip, &state);
+        let fits = self.count_fitting(&run, skip, state);
         let overflowed = (skip + fits < run.len()).then(|| run.revision(skip + fits));
         state.next = overflowed.unwrap_or(run.last() + 1);
         if let Some(run) = run.slice(skip..skip + fits) {
-            self.push_run(&mut state, run, copies);
+            self.push_run(state, run, copies);
         }
         let is_cancelled =
             overflowed.is_some() && self.overflow == Overflow::Cancel && !state.has_grace;
@@ -330,38 +382,46 @@ impl Queue {
         }
     }
 
-    /// Whether this run has more events than the queue holds. A private copy of such a run is not free: each watcher of
-    /// a crowd may want slightly different records of one large transaction, and their copies would multiply its memory.
-    ///
-    /// A shorter run always gets its copy. Otherwise the queue would be charged for the whole segment, and would refuse
-    /// later events that fit.
+    /// Whether the run fits together with its whole segment.
     #[inline(always)]
-    pub(crate) fn is_overfilled_by(&self, run: &Run) -> bool {
-        run.len() > self.capacity as usize
+    fn has_room_for(&self, run: &Run, state: &State) -> bool {
+        state.events as usize + run.len() <= self.capacity as usize
+            && state.bytes + run.bytes() <= self.capacity_bytes
+    }
+
+    /// Whether the watcher may keep segments of this many bytes in memory, even for a few of their records.
+    #[inline(always)]
+    pub(crate) fn may_share(&self, bytes: usize) -> bool {
+        bytes <= self.capacity_bytes / SHARED_FRACTION
     }
 
     /// Queues a run that fits.
     #[inline(always)]
     fn push_run(&self, state: &mut State, mut run: Run, copies: &mut Copies) {
-        let held = state.bytes.saturating_add(run.bytes());
-        let free_bytes = if self.is_overfilled_by(&run) {
-            0
-        } else {
-            self.capacity_bytes
-        };
-        if held > self.capacity_bytes {
-            // An empty queue accepts one revision of any size, so the run may far exceed `capacity_bytes`.
-            run = if state.runs.is_empty() {
-                copies.detach_unless_dense(run, free_bytes)
-            } else {
-                copies.detach(run)
-            };
-        } else if held > self.capacity_bytes / SHARED_FRACTION {
-            run = copies.detach_if_sparse(run, free_bytes);
+        if !self.may_share(state.bytes + run.bytes()) {
+            run = self.copy_if_worthwhile(state, run, copies);
         }
         state.events += run.len() as u32;
-        state.bytes += run.bytes();
+        if !state.would_keep(&run) {
+            state.bytes += run.bytes();
+        }
         state.runs.push_back(run);
+    }
+
+    /// Copies the run out of its segment, if the segment would take too much of the queue's bytes.
+    #[inline(never)]
+    fn copy_if_worthwhile(&self, state: &State, run: Run, copies: &mut Copies) -> Run {
+        if state.would_keep(&run) {
+            // The queue needs no copy, so every copy counts against the budget that all queues share.
+            copies.detach_unless_dense(run, 0)
+        } else if state.bytes + run.bytes() <= self.capacity_bytes {
+            copies.detach_if_sparse(run, self.capacity_bytes)
+        } else if state.runs.is_empty() {
+            // An empty queue accepts one revision of any size, so the run may far exceed `capacity_bytes`.
+            copies.detach_unless_dense(run, self.capacity_bytes)
+        } else {
+            copies.detach(run)
+        }
     }
 
     /// Counts the events from `skip` on that fit into the queue. Only whole revisions count, and the first revision
@@ -404,6 +464,7 @@ impl Queue {
 
     /// Moves the queued runs into `ready`, which must be empty. Called by the watcher. `dispatched` reads the revision
     /// dispatched so far.
+    #[inline(always)]
     pub(crate) fn take(
         &self,
         ready: &mut Runs,
@@ -421,17 +482,10 @@ impl Queue {
             state.bytes = 0;
             return Taken::Runs;
         }
-        if state.reads_history() {
-            return Taken::Unread(Unread::History(state.next));
-        }
-        // A step marks its revision as dispatched a moment before it ends the drain.
-        if state.is_draining() && state.last() <= dispatched() {
-            state.end_drain();
-        }
-        if !state.is_draining()
-            && let Some(reason) = state.end.reason()
+        if !state.is_open()
+            && let Some(taken) = state.unread_or_ended(dispatched)
         {
-            return Taken::Ended(reason);
+            return taken;
         }
         let registered = match (&state.waiter, waker) {
             (Some(waiter), Some(waker)) => waiter.will_wake(waker),
@@ -454,6 +508,7 @@ impl Queue {
     }
 
     /// Registers a waiter if the queue is idle. Returns whether it was registered.
+    #[inline(always)]
     pub(crate) fn wait(&self, waiter: Waiter) -> bool {
         self.wait_while(waiter, State::is_idle)
     }
@@ -463,6 +518,7 @@ impl Queue {
         self.wait_while(waiter, State::is_behind)
     }
 
+    #[inline(always)]
     fn wait_while(&self, waiter: Waiter, waits: impl Fn(&State) -> bool) -> bool {
         // Cloning and dropping a waker run user code, so both happen outside of the lock.
         let mut reminder =

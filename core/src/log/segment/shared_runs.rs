@@ -43,7 +43,7 @@ pub(crate) struct Selections(Arc<Mutex<Table>>);
 struct Table {
     /// The records that watchers have picked, each with their copy while a watcher holds one.
     known: HashMap<Picks, Weak<Records>>,
-    /// The records of the copies that were not free. Beyond the segment's own, sharing it takes less memory.
+    /// The records of all copies. Beyond the segment's own, sharing it takes less memory.
     charged: usize,
     /// The watchers that have left since unused entries were last removed.
     departures: usize,
@@ -51,8 +51,8 @@ struct Table {
 
 impl Selections {
     /// Like [`Run::detach_if_sparse`], but reuses another watcher's copy of the same records, or its list of them.
-    /// Copies that are not free share one budget.
-    pub(crate) fn share(&self, mut run: Run, max_bytes: usize, is_free: bool) -> Run {
+    /// All copies share one budget.
+    pub(crate) fn share(&self, mut run: Run, max_bytes: usize) -> Run {
         let mut table = self.0.lock();
         if let Some((picks, copy)) = table.known.get_key_value(&run.picks) {
             if let Some(copy) = copy.upgrade() {
@@ -63,7 +63,7 @@ impl Selections {
             table.known.insert(run.picks.clone(), Weak::new());
         }
         drop(table);
-        if !run.is_sparse(max_bytes) || !(is_free || self.charge(&run)) {
+        if !run.is_sparse(max_bytes) || !self.charge(&run) {
             return run;
         }
         // Races with other readers of the same records. Each thread may make a copy, and later readers get the last one.

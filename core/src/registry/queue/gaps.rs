@@ -51,6 +51,7 @@ impl Gap {
 }
 
 impl State {
+    #[inline]
     pub(super) fn first_gap(&self) -> Option<Gap> {
         self.rare.as_ref()?.gaps.front().copied()
     }
@@ -76,7 +77,13 @@ impl State {
             && let Some(run) = self.runs.pop_front()
         {
             self.events -= run.len() as u32;
-            self.bytes = self.bytes.saturating_sub(run.bytes());
+            // The kept run was never charged. The next such run takes its place, and is no longer charged either.
+            let released = if run.is_worth_sharing() {
+                self.kept()
+            } else {
+                Some(&run)
+            };
+            self.bytes -= released.map_or(0, Run::bytes);
             ready.push_back(run);
         }
     }

@@ -84,6 +84,43 @@ fn neighbours_with_other_records_get_their_own_copy() {
     assert_eq!(spans, [1..=3, 2..=3, 1..=2, 1..=3]);
 }
 
+/// One transaction that exceeds the default bytes, and a run of more than half of it.
+fn large_run(revision: Revision) -> Run {
+    let changes = (0..1_000).map(|_| (revision, Change::put("k", vec![0; 2_000])));
+    Run::new(&Segment::new(0, changes.collect()), Picks::from(0..600))
+}
+
+#[test]
+fn keeps_one_large_transaction_without_a_charge() {
+    let queue = queue(10_000, 1 << 20);
+    let queued = |run| queue.enqueue(run, &mut Copies::default()).queued;
+    assert_eq!(queued(large_run(1)), 600);
+    assert_eq!(queued(run(2..3)), 1);
+    assert_eq!(queued(large_run(3)), 0);
+}
+
+#[test]
+fn gap_releases_only_the_charged_bytes() {
+    let queue = queue(10_000, 16 << 20);
+    let enqueue = |run| queue.enqueue(run, &mut Copies::default());
+    enqueue(large_run(1));
+    let lag = Lagged {
+        first: 2,
+        last: 2,
+        reason: LagReason::Dropped,
+        heals: false,
+    };
+    let may_be_filled = false;
+    let gap = Gap { lag, may_be_filled };
+    queue.enqueue_gap(gap, None, &mut Copies::default(), &mut Wakes::default());
+    enqueue(large_run(3));
+    enqueue(run(4..5));
+    let small = run(4..5).bytes();
+    assert_eq!(queue.state.lock().bytes, large_run(3).bytes() + small);
+    queue.take(&mut Runs::default(), None, || 4);
+    assert_eq!(queue.state.lock().bytes, small);
+}
+
 /// A dispatcher that found the watcher before its end may come late.
 #[test]
 fn clean_queue_takes_nothing_after_its_end() {
