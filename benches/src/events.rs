@@ -92,7 +92,12 @@ pub(crate) fn key_below(number: usize) -> Bytes {
 
 /// Pseudo-random numbers below `bound`, the same sequence in each run.
 pub(crate) fn random(bound: usize) -> impl Iterator<Item = usize> {
-    let mut state = 0x9e37_79b9_7f4a_7c15_u64;
+    random_sequence(0, bound)
+}
+
+/// Like [`random`], with a sequence of its own for each `number`.
+pub(crate) fn random_sequence(number: usize, bound: usize) -> impl Iterator<Item = usize> {
+    let mut state = 0x9e37_79b9_7f4a_7c15_u64.wrapping_mul(number as u64 + 1);
     std::iter::repeat_with(move || {
         state ^= state << 13;
         state ^= state >> 7;

@@ -11,6 +11,7 @@ mod commits;
 mod fan_out;
 mod in_step;
 mod latency;
+mod loaded;
 mod long_values;
 mod many_keys;
 mod memory;
@@ -38,6 +39,7 @@ pub(crate) use commits::Commits;
 pub(crate) use fan_out::{FanOut, Receiving};
 pub(crate) use in_step::InStep;
 pub(crate) use latency::{Latency, Pace};
+pub(crate) use loaded::{Loaded, Node};
 pub(crate) use long_values::LongValues;
 pub(crate) use many_keys::ManyKeys;
 pub(crate) use memory::Memory;
@@ -69,6 +71,7 @@ pub(crate) enum Job {
     Publish(Publish),
     Latency(Latency),
     Tasks(Tasks),
+    Loaded(Loaded),
     Apply(Apply),
     Sweep(Sweep),
     Churn(Churn),
@@ -102,6 +105,7 @@ impl Job {
             Self::Publish(job) => job.run(peer, setup),
             Self::Latency(job) => job.run(peer, setup),
             Self::Tasks(job) => job.run(peer, setup),
+            Self::Loaded(job) => job.run(peer),
             Self::Apply(job) => job.run(peer, setup),
             Self::Sweep(job) => job.run(peer),
             Self::Churn(job) => job.run(peer, setup),

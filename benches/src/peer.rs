@@ -98,6 +98,13 @@ pub trait Input: Send + 'static {
             self.publish(event);
         }
     }
+
+    /// Ends each watch after its remaining events. The hub must have been dropped.
+    fn finish(self)
+    where
+        Self: Sized,
+    {
+    }
 }
 
 /// The end of a peer that registers watches.
@@ -111,7 +118,7 @@ pub trait Hub: Send + Sync {
 
 /// The receiving end of one watch.
 ///
-/// Each method returns the [`seq`](Event::seq) of events, and panics if the peer reports a loss.
+/// Each method returns the [`seq`](Event::seq) of events. All but `recv_lossy` panic if the peer reports a loss.
 pub trait Output: Send + 'static {
     /// Takes the next event, if there is one.
     fn try_recv(&mut self) -> Option<u64>;
@@ -137,6 +144,12 @@ pub trait Output: Send + 'static {
                 }
             }
         }
+    }
+
+    /// Waits for the next event that was not lost, and returns `None` once the watch has ended. The default serves peers
+    /// that no job [finishes](Input::finish).
+    fn recv_lossy(&mut self) -> impl Future<Output = Option<u64>> + Send {
+        async { Some(self.recv_async().await) }
     }
 
     /// Takes all events that are queued, by the peer's cheapest method.

@@ -1,6 +1,7 @@
 //! The results: a table as text and Markdown, all readings as JSON, and plots.
 
 mod json;
+mod loaded;
 mod page;
 mod plots;
 mod summary;

@@ -13,6 +13,7 @@ pub(crate) enum Unit {
     Nanoseconds,
     Microseconds,
     Bytes,
+    Percent,
     /// A delay, as the number of messages that other tasks pass meanwhile.
     Messages,
 }
@@ -41,6 +42,7 @@ impl Unit {
             Self::Nanoseconds => ("ns", 1.0),
             Self::Microseconds => ("µs", 1.0),
             Self::Bytes => ("B", 1.0),
+            Self::Percent => ("%", 1.0),
             Self::Messages => ("messages", 1.0),
         }
     }
@@ -255,6 +257,14 @@ pub(crate) struct Row {
 }
 
 impl Row {
+    /// The estimate of kvwatch or of a peer, by its name.
+    pub(crate) fn estimate_of(&self, name: &str) -> Option<&Estimate> {
+        if name == names::OURS {
+            return self.ours.as_ref();
+        }
+        self.peers.iter().find(|peer| peer.0 == name)?.1.as_ref()
+    }
+
     /// Appends the rounds of a later run of this row.
     pub(crate) fn add_run(&mut self, later: Self) {
         let estimates = self.peers.iter_mut().map(|peer| &mut peer.1);

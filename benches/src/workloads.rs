@@ -3,6 +3,7 @@
 mod apply;
 mod behind;
 mod growth;
+mod loaded;
 mod long;
 mod memory;
 mod scale;
@@ -26,6 +27,8 @@ pub(crate) use scale::Scale;
 /// A workload, as the command line names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Workload {
+    /// A Raft node under load
+    Loaded,
     /// One exact watcher
     W1,
     /// One key with 1000 watchers
@@ -48,7 +51,7 @@ pub(crate) enum Workload {
     W8,
     /// From task to task, on an idle and on a busy runtime
     Tasks,
-    /// The apply loop of a Raft node
+    /// The apply loop of an idle Raft node
     Apply,
     /// From a quiet store to a saturated one
     Sweep,
@@ -63,6 +66,7 @@ pub(crate) enum Workload {
 impl Workload {
     pub(crate) fn groups(self, scale: Scale) -> Vec<Group> {
         match self {
+            Self::Loaded => loaded::groups(scale),
             Self::W1 => w1::groups(scale),
             Self::W2 => w2::groups(scale),
             Self::W3 => w3::groups(scale),

@@ -3,7 +3,7 @@
 //! See also [`Builder`](crate::Builder), [`Publisher`](crate::Publisher), [`Overflow`](crate::Overflow),
 //! [`Filter`](crate::Filter).
 //!
-//! [apply-loop-benchmark]: https://github.com/kvwatch/kvwatch/blob/main/docs/internals/benchmark-tables.md#the-apply-loop-of-a-raft-node
+//! [apply-loop-benchmark]: https://github.com/kvwatch/kvwatch/blob/main/docs/internals/benchmark-tables.md#the-apply-loop-of-an-idle-raft-node
 //! [crowd-benchmark]: https://github.com/kvwatch/kvwatch/blob/main/docs/benchmarks.md#a-crowd-of-watchers
 //! [isolation]: crate::guide::guarantees#a-task-blocks-or-a-thread-gets-no-cpu-time
 //! [resume-benchmark]: https://github.com/kvwatch/kvwatch/blob/main/docs/internals/benchmark-tables.md#a-watcher-that-catches-up-from-the-history

@@ -141,4 +141,10 @@ impl Output for Watcher {
         let received = self.0.receiver_mut().recv().await;
         seq(&received.expect("the dispatcher runs"))
     }
+
+    async fn recv_lossy(&mut self) -> Option<u64> {
+        let event = self.0.receiver_mut().recv().await?;
+        // A watcher whose channel is full gets a cancellation, and nothing more.
+        (event.event_type == WatchEventType::Put).then_some(event.revision)
+    }
 }

@@ -3,12 +3,19 @@
 //! The engine has its default configuration and no dispatcher thread, so that this thread
 //! publishes, dispatches and receives. [`publish_matched`] and [`publish_unmatched`] are the
 //! functions to count. Making the events and a warm-up that fills the history are outside of them.
+//!
+//! [`deliver`] is different: it runs on a runtime, and the script counts the whole process for two numbers of events.
 
+use std::hint::black_box;
 use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kvwatch::{Builder, Change, Publisher, Watcher};
+use tokio::sync::Notify;
 
 const WATCHED: &str = "key:000000000000";
 const UNWATCHED: &str = "not:000000000000";
@@ -18,6 +25,10 @@ const WARM_UP: usize = 72 * 1024;
 const EVENTS: usize = 20 * 1024;
 /// Longer than a flush takes, also under callgrind.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// The tasks that wait for each delivered event.
+const TASKS: usize = 100;
+/// The pause after each delivered event. It keeps the publisher within its pace, also under callgrind.
+const PAUSE: Duration = Duration::from_millis(3);
 
 fn main() -> ExitCode {
     let (mut publisher, hub, _dispatcher) = Builder::new().build().expect("the defaults are valid");
@@ -35,8 +46,10 @@ fn main() -> ExitCode {
             let measured = changes(UNWATCHED, EVENTS);
             publish_unmatched(&mut publisher, measured)
         }
+        Some("deliver-few") => deliver(100),
+        Some("deliver-many") => deliver(400),
         _ => {
-            eprintln!("usage: instructions matched|unmatched");
+            eprintln!("usage: instructions matched|unmatched|deliver-few|deliver-many");
             return ExitCode::FAILURE;
         }
     };
@@ -84,4 +97,37 @@ fn publish(publisher: &mut Publisher, changes: Vec<Change>) -> usize {
         publisher.publish(change).expect("the engine runs");
     }
     count
+}
+
+/// Publishes events from a task to [`TASKS`] waiting tasks on the same worker. Returns the number of deliveries.
+fn deliver(events: usize) -> usize {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    let runtime = builder.worker_threads(1).build();
+    let runtime = runtime.expect("a thread can be started");
+    let (mut publisher, hub) = Builder::new().spawn().expect("the defaults are valid");
+    let deliveries = Arc::new(AtomicUsize::new(0));
+    let all_have_it = Arc::new(Notify::new());
+    for _ in 0..TASKS {
+        let mut watcher = hub.watch(WATCHED).expect("the engine runs");
+        let deliveries = Arc::clone(&deliveries);
+        let all_have_it = Arc::clone(&all_have_it);
+        runtime.spawn(async move {
+            while let Ok(event) = watcher.recv_async().await {
+                black_box(event.value());
+                if (deliveries.fetch_add(1, Relaxed) + 1).is_multiple_of(TASKS) {
+                    all_have_it.notify_one();
+                }
+            }
+        });
+    }
+    let publishing = runtime.spawn(async move {
+        for change in changes(WATCHED, events) {
+            let published = publisher.publish_async(change).await;
+            published.expect("the engine runs");
+            all_have_it.notified().await;
+            std::thread::sleep(PAUSE);
+        }
+    });
+    runtime.block_on(publishing).expect("no task panics");
+    deliveries.load(Relaxed)
 }

@@ -1,4 +1,4 @@
-//! The apply loop of a Raft node: a task applies a chunk of entries on each tick, and tasks of the same runtime watch.
+//! The apply loop of an idle Raft node: a task applies a chunk of entries on each tick, and tasks of the same runtime watch.
 
 use std::time::{Duration, Instant};
 

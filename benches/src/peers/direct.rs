@@ -85,6 +85,10 @@ impl Input for Arc<Channels> {
     fn publish_chunk(&mut self, events: &mut Vec<Event>) {
         self.send(events.drain(..));
     }
+
+    fn finish(self) {
+        self.by_key.write().expect("no holder panics").clear();
+    }
 }
 
 impl Hub for Arc<Channels> {
@@ -120,12 +124,18 @@ impl Output for Receiver {
     async fn recv_async(&mut self) -> u64 {
         self.events.recv_async().await
     }
+
+    async fn recv_lossy(&mut self) -> Option<u64> {
+        self.events.recv_lossy().await
+    }
 }
 
 impl Drop for Receiver {
     fn drop(&mut self) {
         let mut by_key = self.channels.by_key.write().expect("no holder panics");
-        let channels = by_key.get_mut(&self.key).expect("it is registered");
+        let Some(channels) = by_key.get_mut(&self.key) else {
+            return;
+        };
         channels.retain(|channel| channel.id != self.id);
         if channels.is_empty() {
             by_key.remove(&self.key);

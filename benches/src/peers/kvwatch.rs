@@ -4,7 +4,9 @@ use std::future::poll_fn;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kvwatch::{Builder, Change, Filter, Publisher, Selector, TryRecvError, WatchOptions, Watcher};
+use kvwatch::{
+    Builder, Change, Filter, Publisher, RecvError, Selector, TryRecvError, WatchOptions, Watcher,
+};
 
 use super::names;
 use crate::events::{self, Event, WARM_UP};
@@ -187,6 +189,16 @@ impl Output for Watcher {
     async fn recv_async(&mut self) -> u64 {
         let received = poll_fn(|cx| self.poll_recv(cx)).await;
         received.expect("nothing is lost").revision()
+    }
+
+    async fn recv_lossy(&mut self) -> Option<u64> {
+        loop {
+            match Watcher::recv_async(self).await {
+                Ok(event) => return Some(event.revision()),
+                Err(RecvError::Lagged(_)) => {}
+                Err(_) => return None,
+            }
+        }
     }
 
     fn drain(&mut self, each: &mut impl FnMut(u64)) {

@@ -1,9 +1,9 @@
 //! A watch engine on tokio's channels: a broadcast to one task, which forwards to a channel per watcher.
 
-use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use foldhash::HashMap;
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::sync::mpsc::{self, error::TryRecvError};
 
@@ -42,7 +42,8 @@ impl Routes {
             let event = match receiver.recv().await {
                 Ok(event) => event,
                 Err(RecvError::Closed) => return,
-                Err(lost) => panic!("{lost}"),
+                // As in d-engine, no watcher learns of the loss.
+                Err(RecvError::Lagged(_)) => continue,
             };
             // The lock is uncontended: watchers register before the clock starts.
             let routes = self.0.lock().expect("no holder panics");
@@ -83,5 +84,9 @@ impl Output for mpsc::UnboundedReceiver<Event> {
 
     async fn recv_async(&mut self) -> u64 {
         Self::recv(self).await.expect("the sender lives").seq
+    }
+
+    async fn recv_lossy(&mut self) -> Option<u64> {
+        Some(Self::recv(self).await?.seq)
     }
 }

@@ -2,7 +2,7 @@
 
 use clap::ValueEnum;
 
-use super::{summary, sweep};
+use super::{loaded, summary, sweep};
 use crate::peers::names;
 use crate::row::{Estimate, Row, Unit};
 use crate::workloads::Workload;
@@ -43,7 +43,10 @@ row with each other, not with another machine's.
   first publish to its last receipt.
 - On a *busy* runtime, eight pairs of tasks pass messages, and delays from task to task are counted in those. These rows need the feature `tokio`.
 - Where a *handler blocks*, a task publishes on a runtime with two workers. The first watcher that receives the event blocks its worker.
-- In the *apply loop*, a task publishes a chunk of entries on each tick of the timer. The means cover eight shapes, from one watcher to 1,000.
+- On the *loaded node*, clients await their writes of random keys for 300 ms. One task commits for 50 µs, and then applies and publishes up to 256 writes.
+  Watchers are tasks on the same two workers. Nothing limits the events in flight, so a peer may lose some. The queues of d-engine and the router hold
+  65,536 events, like kvwatch's history. The clock runs until the last delivery. The means are geometric, apart from that of the lost share.
+- In the *idle node's apply loop*, a task publishes a chunk of entries on each tick of the timer. The means cover eight shapes, from one watcher to 1,000.
   *Task* means `inline_dispatch(false)` with `run_async`. The *router* is d-engine's design: a `broadcast` to one task, and a channel per watcher.
 
 Each row shows the two best peers and the best bare channel. The command prints all of them, and each case behind a mean. The best figure,
@@ -61,8 +64,8 @@ const CHANNELS: [&str; 7] = [
     names::WAKES,
 ];
 
-/// The README's definitions of the peers. It shows only those that its table names.
-const PEERS: [(&str, &str); 7] = [
+/// The README's definitions of the peers other than d-engine. It shows only those that its table names.
+const PEERS: [(&str, &str); 6] = [
     (
         names::DIRECT,
         "a map of tokio channels, to which the writer sends by itself",
@@ -70,10 +73,6 @@ const PEERS: [(&str, &str); 7] = [
     (
         names::ROUTER,
         "d-engine's design: a task forwards events to a channel per watcher",
-    ),
-    (
-        names::D_ENGINE,
-        "the watch manager of the crate `d-engine-core`",
     ),
     (names::BROADCAST, "tokio's broadcast channel"),
     (
@@ -103,12 +102,14 @@ pub(super) fn speed(rows: &[Row], machine: &str) -> String {
         .map(|(name, what)| format!("- *{name}* is {what}.\n"))
         .collect();
     format!(
-        "{table}\n`make bench` measures these medians in three runs, on {hardware} A row is a tie unless all runs agree. \
-         The apply loop's figures are per chunk of entries, as means over eight shapes.\n\n\
+        "{table}\n`make bench` measures these medians in three runs, on {hardware} On the loaded node, clients await their writes, one task \
+         applies them, and tasks watch. Its figures are means over 14 shapes, with up to 100,000 watchers.\n\n\
+         - *d-engine* is the watch manager of the Raft engine `d-engine-core`.\n\
          {definitions}\n\
+         The last two rows are kvwatch's worst losses. On an idle runtime, it wakes a second worker, so that a watcher that blocks cannot stall the publisher.\n\
+         A busy runtime accepts only about 10,000 wakes per second from other threads, so \
+         [give such watchers a runtime of their own](docs/library/guarantees.md#a-thread-wakes-tasks-on-a-busy-tokio-runtime).\n\
          If all cores are busy, kvwatch's p99 latency can reach milliseconds where a channel's stays at microseconds.\n\
-         Two busy tokio workers accept only about 10,000 wakes per second from other threads. More wakes queue up, which causes the long latency on a busy runtime. \
-         [Give the watchers a runtime of their own](docs/library/guarantees.md#a-thread-wakes-tasks-on-a-busy-tokio-runtime).\n\
          [Benchmarks](docs/{FILE}) has more rows.\n",
     )
 }
@@ -129,21 +130,17 @@ pub(super) fn appendix(rows: &[Row], plots: &[&str], rounds: usize, machine: &st
     for workload in Workload::value_variants() {
         let value = workload.to_possible_value().expect("none is skipped");
         let is_its = |row: &&Row| row.workload.eq_ignore_ascii_case(value.get_name());
-        if !rows.iter().any(|row| is_its(&row)) {
+        let own = Vec::from_iter(rows.iter().filter(is_its));
+        if own.is_empty() {
             continue;
         }
-        let body = if *workload == Workload::Sweep {
-            sweep::overview(rows)
-        } else {
-            let is_shown =
-                |row: &&Row| *workload != Workload::Apply || row.name.starts_with("geometric mean");
-            let lines: String = rows
-                .iter()
-                .filter(is_its)
-                .filter(is_shown)
-                .map(line)
-                .collect();
-            format!("| | kvwatch | best peers | bare channel |\n| --- | --- | --- | --- |\n{lines}")
+        let (means, others): (Vec<&Row>, Vec<&Row>) =
+            own.iter().partition(|row| row.name.contains("mean, "));
+        let body = match workload {
+            Workload::Sweep => sweep::overview(rows),
+            Workload::Loaded => table(&means) + &loaded::table(&others),
+            Workload::Apply => table(&means),
+            _ => table(&own),
         };
         let title = value.get_help().map(ToString::to_string);
         page.push_str(&format!(
@@ -160,6 +157,11 @@ pub(super) fn appendix(rows: &[Row], plots: &[&str], rounds: usize, machine: &st
         page.push_str(&format!("\n![{title}]({plot})\n"));
     }
     page
+}
+
+fn table(rows: &[&Row]) -> String {
+    let lines: String = rows.iter().copied().map(line).collect();
+    format!("| | kvwatch | best peers | bare channel |\n| --- | --- | --- | --- |\n{lines}")
 }
 
 fn line(row: &Row) -> String {
@@ -209,7 +211,7 @@ fn line(row: &Row) -> String {
     )
 }
 
-fn unit_name(unit: Unit) -> &'static str {
+pub(super) fn unit_name(unit: Unit) -> &'static str {
     match unit {
         Unit::Bytes => "bytes",
         other => other.scale().0,

@@ -19,15 +19,12 @@ or a loss only if all runs agree. A ratio compares the same rounds, so on a nois
 ";
 
 /// The headlines of the README's rows.
-pub(super) const IN_README: [&str; 9] = [
-    "a Raft node's apply loop: its own time",
-    "a Raft node's apply loop: delivery, p50",
-    "that loop with the dispatcher as a task: its own time",
-    "that loop with the dispatcher as a task: delivery, p50",
-    "CPU time of a publish to 10,000 tasks",
+pub(super) const IN_README: [&str; 6] = [
+    "a loaded Raft node: throughput",
+    "a loaded Raft node: latency, p50",
     "throughput to 1,000 tasks that watch one key",
-    "throughput to 100,000 waiting tasks, one per key",
-    "throughput to one thread",
+    "memory per watcher",
+    "latency from task to task on an idle runtime, p50",
     "latency of 20,000 wakes/s from a thread to a busy runtime, p50",
 ];
 
@@ -37,15 +34,34 @@ pub(super) fn render(rows: &[Row], is_rival: impl Fn(&str) -> bool) -> String {
     lines.fold(HEAD.to_owned(), |table, cells| table + &line(&cells))
 }
 
-/// The README's rows of that table, without the ratios.
+/// The README's rows of that table, beside d-engine and the best other peer.
 pub(super) fn render_short(rows: &[Row], is_rival: impl Fn(&str) -> bool) -> String {
-    let mut table = line(&["workload", "kvwatch", "best peer", "faster"]) + &line(&["---"; 4]);
+    let head = ["workload", names::OURS, names::D_ENGINE, "best other peer"];
+    let mut table = line(&head) + &line(&["---"; 4]);
     for headline in IN_README {
         let row = rows.iter().find(|row| row.headline == Some(headline));
-        let cells = row.and_then(|row| cells(row, &is_rival));
-        table += &line(&cells.expect("the summary has this row")[..4]);
+        let row = row.expect("the summary has this row");
+        let figure = |name| {
+            let estimate = row.estimate_of(name).expect("all peers were measured");
+            readable(row.unit, estimate.median)
+        };
+        let other = best_peer(row, |name| is_rival(name) && name != names::D_ENGINE);
+        let (other, _) = other.expect("the row has another peer");
+        table += &line(&[
+            headline.replace(", p50", ""),
+            figure(names::OURS),
+            figure(names::D_ENGINE),
+            format!("{other}: {}", figure(other)),
+        ]);
     }
-    table.replace(", p50", "")
+    table
+}
+
+fn best_peer(row: &Row, is_rival: impl Fn(&str) -> bool) -> Option<(&'static str, &Estimate)> {
+    let rivals = row.peers.iter().filter(|(name, _)| is_rival(name));
+    let measured = rivals.filter_map(|(name, estimate)| Some((*name, estimate.as_ref()?)));
+    let speed = |estimate: &Estimate| row.unit.speed(estimate.median);
+    measured.max_by(|a, b| speed(a.1).total_cmp(&speed(b.1)))
 }
 
 fn line(cells: &[impl Borrow<str>]) -> String {
@@ -54,10 +70,7 @@ fn line(cells: &[impl Borrow<str>]) -> String {
 
 fn cells(row: &Row, is_rival: impl Fn(&str) -> bool) -> Option<[String; 6]> {
     let (title, ours) = (row.headline?, row.ours.as_ref()?);
-    let rivals = row.peers.iter().filter(|(name, _)| is_rival(name));
-    let measured = rivals.filter_map(|(name, estimate)| Some((name, estimate.as_ref()?)));
-    let speed = |estimate: &Estimate| row.unit.speed(estimate.median);
-    let (name, best) = measured.max_by(|a, b| speed(a.1).total_cmp(&speed(b.1)))?;
+    let (name, best) = best_peer(row, is_rival)?;
     let rounds = ours.rounds.iter().zip(&best.rounds);
     let ratios: Vec<f64> = rounds
         .map(|(&ours, &best)| row.unit.speed(ours) / row.unit.speed(best))

@@ -52,7 +52,10 @@ fn readme_repeats_the_summary() {
     let mut repeated = 0;
     for headline in headline_rows().iter().filter_map(|row| row.headline) {
         if let Some(short) = cells(&readme, &headline.replace(", p50", "")) {
-            assert_eq!(short[..3], cells(&summary, headline).unwrap()[..3]);
+            let full = cells(&summary, headline).unwrap();
+            assert_eq!(short[0], full[0]);
+            let peers = [format!("d-engine: {}", short[1]), short[2].clone()];
+            assert!(peers.contains(&full[1]), "{headline}: {peers:?}");
             repeated += 1;
         }
     }
@@ -66,7 +69,7 @@ fn summary_repeats_the_appendix() {
     // The appendix has only an overview of the sweep.
     for row in headline_rows().iter().filter(|row| row.cell.is_none()) {
         let short = cells(&summary, row.headline.unwrap()).expect(&row.name);
-        let title = format!("{}, {}", row.name, row.unit.scale().0);
+        let title = format!("{}, {}", row.name, page::unit_name(row.unit));
         let full = cells(&appendix, &title).expect(&row.name);
         let (peer, figure) = short[1].split_once(": ").unwrap();
         let best = full[1].split(", ").next().unwrap();

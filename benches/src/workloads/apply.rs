@@ -1,4 +1,4 @@
-//! The apply loop of a Raft node, in both setups, beside two designs on tokio's channels, and commits that await.
+//! The apply loop of an idle Raft node, in both setups, beside two designs on tokio's channels, and commits that await.
 
 use super::scale::Scale;
 use crate::group::Group;
@@ -23,8 +23,8 @@ const READINGS: [(&str, f64); 3] = [("p50", 1.1), ("the loop's time", 1.75), ("C
 
 /// The names in the summary, for the means of the first two readings.
 const DEFAULT_HEADLINES: [&str; 2] = [
-    "a Raft node's apply loop: delivery, p50",
-    "a Raft node's apply loop: its own time",
+    "an idle Raft node's apply loop: delivery, p50",
+    "an idle Raft node's apply loop: its own time",
 ];
 const TASK_HEADLINES: [&str; 2] = [
     "that loop with the dispatcher as a task: delivery, p50",

@@ -21,7 +21,9 @@ pub(super) fn groups(_scale: Scale) -> Vec<Group> {
             .beside([D_ENGINE, DIRECT])
     };
     let idle = row("idle", 0).limit(360.0);
-    let used = row("after one event drained and one pending poll", 1).limit(500.0);
+    let used = row("after one event drained and one pending poll", 1)
+        .limit(500.0)
+        .headline("memory per watcher");
     let group = Group::new("memory", &job, &[OURS_NO_HISTORY, D_ENGINE, DIRECT]);
     vec![group.row(idle).row(used)]
 }

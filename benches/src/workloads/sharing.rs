@@ -132,8 +132,7 @@ fn busy_runtime(scale: Scale) -> Group {
     let own_runtime = row("with the watchers on their own runtime", ours)
         .beside([router, direct])
         .headline("that latency with the watchers on their own runtime, p50");
-    // d-engine has the design of the router, and the appendix shows only two peers.
-    compare(&job(false), &[ROUTER, DIRECT], [median, tail, as_task])
+    compare(&job(false), &ROUTERS, [median, tail, as_task])
         .case(OURS_AS_TASK, OURS_AS_TASK, job(false))
         .case(ours, OURS, job(true))
         .case(router, ROUTER, job(true))

@@ -3,7 +3,7 @@
 use super::scale::Scale;
 use crate::group::Group;
 use crate::jobs::{Job, Tasks};
-use crate::peers::names::{BROADCAST, DIRECT, OURS};
+use crate::peers::names::{BROADCAST, D_ENGINE, DIRECT, OURS};
 use crate::row::{RowSpec, Unit};
 
 const WORKLOAD: &str = "Tasks";
@@ -46,8 +46,8 @@ fn idle(scale: Scale) -> Group {
         events: scale.of(300),
     });
     let row = RowSpec::new("2 idle workers, one watcher, p50", Unit::Microseconds, OURS)
-        .beside([BROADCAST, DIRECT])
+        .beside([D_ENGINE, BROADCAST, DIRECT])
         .at_most(8.0, &[BROADCAST])
         .headline("latency from task to task on an idle runtime, p50");
-    Group::new(WORKLOAD, &job, &[OURS, BROADCAST, DIRECT]).row(row)
+    Group::new(WORKLOAD, &job, &[OURS, D_ENGINE, BROADCAST, DIRECT]).row(row)
 }
