@@ -99,12 +99,12 @@ impl Node {
         }
         drop(proposer);
         let commits = apply(proposals, &keys, &mut input).await;
+        let mut end = Instant::now();
         input.finish();
         let mut finished = Vec::with_capacity(watchers.len());
         for watcher in watchers {
             finished.push(watcher.await.expect("events are in order"));
         }
-        let elapsed = start.elapsed();
 
         let mut delivered = 0;
         let mut delays = Vec::new();
@@ -113,12 +113,13 @@ impl Node {
             for (seq, arrival) in received.arrivals {
                 let (_, committed) = commits[commits.partition_point(|(last, _)| *last < seq)];
                 delays.push(micros(arrival - committed));
+                end = end.max(arrival);
             }
         }
         let writes = commits.last().map_or(0, |(last, _)| *last as usize);
         let due = writes * self.watchers_per_key;
         [
-            delivered as f64 / elapsed.as_secs_f64(),
+            delivered as f64 / (end - start).as_secs_f64(),
             median(&delays),
             percentile(&delays, 0.99),
             100.0 * (due - delivered) as f64 / due as f64,
@@ -176,7 +177,8 @@ async fn receive<O: Output>(mut output: O, sampled: usize) -> (Received, O) {
     while let Some(seq) = output.recv_lossy().await {
         assert!(seq > last, "event {seq} follows {last}");
         last = seq;
-        if received.count % SAMPLE == sampled {
+        // The first event ensures that even a short run has a sample.
+        if received.count % SAMPLE == sampled || seq == 1 {
             received.arrivals.push((seq, Instant::now()));
         }
         received.count += 1;

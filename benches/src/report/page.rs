@@ -44,8 +44,8 @@ row with each other, not with another machine's.
 - On a *busy* runtime, eight pairs of tasks pass messages, and delays from task to task are counted in those. These rows need the feature `tokio`.
 - Where a *handler blocks*, a task publishes on a runtime with two workers. The first watcher that receives the event blocks its worker.
 - On the *loaded node*, clients await their writes of random keys for 300 ms. One task commits for 50 µs, and then applies and publishes up to 256 writes.
-  Watchers are tasks on the same two workers. Nothing limits the events in flight, so a peer may lose some. The queues of d-engine and the router hold
-  65,536 events, like kvwatch's history. The clock runs until the last delivery. The means are geometric, apart from that of the lost share.
+  Watchers are tasks on the same two workers. Nothing limits the events in flight, so a peer may lose some. Each bounded channel of d-engine and the router holds
+  65,536 events, like kvwatch's history. One delivery in 61 is timed, and the clock runs until the last of those. The means are geometric, apart from that of the lost share.
 - In the *idle node's apply loop*, a task publishes a chunk of entries on each tick of the timer. The means cover eight shapes, from one watcher to 1,000.
   *Task* means `inline_dispatch(false)` with `run_async`. The *router* is d-engine's design: a `broadcast` to one task, and a channel per watcher.
 
@@ -107,7 +107,7 @@ pub(super) fn speed(rows: &[Row], machine: &str) -> String {
          - *d-engine* is the watch manager of the Raft engine `d-engine-core`.\n\
          {definitions}\n\
          The last two rows are kvwatch's worst losses. On an idle runtime, it wakes a second worker, so that a watcher that blocks cannot stall the publisher.\n\
-         A busy runtime accepts only about 10,000 wakes per second from other threads, so \
+         Two busy workers accept only about 10,000 wakes per second from other threads, so \
          [give such watchers a runtime of their own](docs/library/guarantees.md#a-thread-wakes-tasks-on-a-busy-tokio-runtime).\n\
          If all cores are busy, kvwatch's p99 latency can reach milliseconds where a channel's stays at microseconds.\n\
          [Benchmarks](docs/{FILE}) has more rows.\n",
