@@ -67,19 +67,9 @@ struct Registration {
     hash: u32,
     /// A copy of the queue's filter.
     filter: Filter,
-    is_union: bool,
+    is_in_union: bool,
     /// Which of the two indexes has the slot.
     is_parked: bool,
-}
-
-/// The watcher that has a part.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Owner {
-    /// The slot of its first part, which stands for the watcher.
-    pub(crate) slot: Slot,
-    pub(crate) filter: Filter,
-    /// Whether its selector has further parts.
-    pub(crate) is_union: bool,
 }
 
 impl Parts for Slab<Registration> {
@@ -176,7 +166,7 @@ impl Registry {
                 position: 0,
                 hash,
                 filter: queue.filter,
-                is_union,
+                is_in_union: is_union,
                 is_parked: false,
             });
             self.link(slot, false, interest, hasher);
@@ -426,9 +416,9 @@ impl Registry {
         self.index
             .matching_one(key, &self.registrations, hasher, |slots| {
                 for &slot in slots {
-                    let watcher = self.watcher_of(slot);
-                    if watcher.filter.passes(kind) {
-                        found(watcher.slot);
+                    let (watcher, filter) = self.watcher_of(slot);
+                    if filter.passes(kind) {
+                        found(watcher);
                     }
                 }
             });
@@ -486,15 +476,16 @@ impl Registry {
         self.registrations.len()
     }
 
-    /// The watcher that has the part in this slot.
+    /// The watcher that has the part in this slot, and its filter.
     #[inline(always)]
-    pub(crate) fn watcher_of(&self, slot: Slot) -> Owner {
+    pub(crate) fn watcher_of(&self, slot: Slot) -> (Slot, Filter) {
         let registration = &self.registrations[slot];
-        Owner {
-            slot: registration.watcher,
-            filter: registration.filter,
-            is_union: registration.is_union,
-        }
+        (registration.watcher, registration.filter)
+    }
+
+    /// Whether the selector that has the part in this slot has further parts.
+    pub(crate) fn is_in_union(&self, slot: Slot) -> bool {
+        self.registrations[slot].is_in_union
     }
 
     /// See [`Fragile::max_burst`].

@@ -155,6 +155,45 @@ fn bounded_matching_allocates_no_list_per_watcher() {
     assert!(many < few + 200 * 256, "{few} and {many} bytes");
 }
 
+/// The bytes that stalled watchers of ten keys hold. Watchers of one key do not register one after the other.
+fn held_by_stalled_watchers(watchers: usize, watch: fn(String) -> (Selector, Filter)) -> usize {
+    let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
+    let crowd = (0..watchers).map(|nth| {
+        let (selector, filter) = watch((nth % 10).to_string());
+        hub.watch_with(selector, WatchOptions::new().filter(filter))
+    });
+    let crowd = Vec::from_iter(crowd.map(Result::unwrap));
+    let start = HEAP.allocated();
+    for chunk in 0..12 {
+        let entries = (1..=200).map(|nth| {
+            let change = Change::put((nth % 10).to_string(), vec![0; 400]);
+            (chunk * 200 + nth, [change])
+        });
+        publisher.publish_transactions(entries).unwrap();
+    }
+    publisher.flush(HANG).unwrap();
+    assert!(crowd.iter().all(|watcher| watcher.len() == 240));
+    HEAP.allocated().saturating_sub(start)
+}
+
+#[test]
+fn bounded_watchers_share_lists_of_small_segments() {
+    let _alone = ALONE.lock();
+    let watches: [fn(String) -> (Selector, Filter); 3] = [
+        |key| (Selector::exact(key), Filter::All),
+        |key| (Selector::prefix(key), Filter::Puts),
+        |key| {
+            let keys = [Selector::exact(key), Selector::exact("quiet")];
+            (Selector::any(keys), Filter::All)
+        },
+    ];
+    for (nth, watch) in watches.into_iter().enumerate() {
+        let [few, many] = [10, 1_010].map(|watchers| held_by_stalled_watchers(watchers, watch));
+        // The twelve runs of a watcher take about 430 bytes. Its own lists would take another 380, and its copies 70,000.
+        assert!(many < few + 1_000 * 600, "{nth}: {few} and {many} bytes");
+    }
+}
+
 #[test]
 fn bounded_small_part_keeps_no_whole_transaction() {
     let _alone = ALONE.lock();

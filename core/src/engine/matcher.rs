@@ -11,8 +11,6 @@
 
 use std::ops::Range;
 
-use foldhash::HashMap;
-
 use crate::change::EventKind;
 use crate::log::records::Records;
 use crate::log::segment::{LARGE_EVENTS, Picking, Picks, SEGMENT_EVENTS};
@@ -34,7 +32,6 @@ pub(crate) struct Matcher {
     /// Spans of records with one key and kind, looked up together.
     spans: Vec<Range<u32>>,
     parts: MatchingParts,
-    matched: Vec<(Slot, Picks)>,
 }
 
 #[derive(Debug, Default)]
@@ -47,10 +44,14 @@ struct MatchingParts {
     plain: Vec<(Slot, u32)>,
     /// The watchers with a union or a filter, once for each of their parts that matches.
     mixed: Vec<(Slot, u32)>,
+    /// The result: each watcher once, with its records.
+    matched: Vec<(Slot, Picks)>,
 }
 
 impl Matcher {
     /// Finds the watchers that want any of these records, each with its records.
+    ///
+    /// Watchers that share a list follow each other, so that their queues can [share a copy](crate::log::segment::Copies) too.
     #[inline]
     pub(crate) fn find(
         &mut self,
@@ -64,15 +65,15 @@ impl Matcher {
         if let [only] = &records[..] {
             // The parts of one selector never overlap, so this finds each watcher once.
             registry.matching_one(records.head(only), hasher, |watcher| {
-                self.matched.push((watcher, Picks::from(0..1)));
+                self.parts.matched.push((watcher, Picks::from(0..1)));
             });
         } else {
             self.find_parts(registry, hasher, records);
-            self.parts.hand_out(registry, records, &mut self.matched);
+            self.parts.hand_out(registry, records);
         }
-        let mut matched = self.matched.drain(..);
+        let mut matched = self.parts.matched.drain(..);
         (0_usize..).map_while(move |nth| {
-            if nth % PREFETCHED == 0 {
+            if nth.is_multiple_of(PREFETCHED) {
                 let next = matched.as_slice().iter().take(PREFETCHED);
                 registry.prefetch_queues(next.map(|(watcher, _)| *watcher));
             }
@@ -105,7 +106,6 @@ impl Matcher {
         let most = 4 * slots.max(MIN_SLOTS);
         self.parts.marks.shrink_to(most);
         self.parts.shrink_to(most);
-        self.matched.shrink_to(most);
     }
 }
 
@@ -115,7 +115,8 @@ impl MatchingParts {
     fn add(&mut self, registry: &Registry, slots: &[Slot], kind: EventKind, span: Range<u32>) {
         // A part with one watcher gets no records that its filter refuses, so its list needs no second pass.
         let is_private = slots.len() == 1;
-        if is_private && !registry.watcher_of(slots[0]).filter.passes(kind) {
+        let (_, first_filter) = registry.watcher_of(slots[0]);
+        if is_private && !first_filter.passes(kind) {
             return;
         }
         let mark = &mut self.marks[slots[0] as usize];
@@ -126,27 +127,23 @@ impl MatchingParts {
         *mark = list + 1;
         self.lists.push((slots[0], Picking::new(span)));
         for &slot in slots {
-            let watcher = registry.watcher_of(slot);
-            if !watcher.is_union && (is_private || watcher.filter == Filter::All) {
-                self.plain.push((watcher.slot, list));
+            let (watcher, filter) = registry.watcher_of(slot);
+            if !registry.is_in_union(slot) && (is_private || filter == Filter::All) {
+                self.plain.push((watcher, list));
             } else {
-                self.mixed.push((watcher.slot, list));
+                self.mixed.push((watcher, list));
             }
         }
     }
 
     /// Adds each watcher with its records to `matched`, and forgets the parts.
-    fn hand_out(
-        &mut self,
-        registry: &Registry,
-        records: &Records,
-        matched: &mut Vec<(Slot, Picks)>,
-    ) {
+    fn hand_out(&mut self, registry: &Registry, records: &Records) {
         for (watcher, list) in self.plain.drain(..) {
-            matched.push((watcher, self.lists[list as usize].1.share()));
+            let picks = self.lists[list as usize].1.share();
+            self.matched.push((watcher, picks));
         }
         if !self.mixed.is_empty() {
-            self.hand_out_mixed(registry, records, matched);
+            self.hand_out_mixed(registry, records);
         }
         for (slot, _) in self.lists.drain(..) {
             self.marks[slot as usize] = 0;
@@ -157,43 +154,40 @@ impl MatchingParts {
     }
 
     /// Merges the lists of unions and applies filters, once for all watchers with the same filter and matching parts.
-    fn hand_out_mixed(
-        &mut self,
-        registry: &Registry,
-        records: &Records,
-        matched: &mut Vec<(Slot, Picks)>,
-    ) {
+    fn hand_out_mixed(&mut self, registry: &Registry, records: &Records) {
         self.mixed.sort_unstable();
-        let all_lists: Vec<u32> = self.mixed.iter().map(|(_, list)| *list).collect();
+        let all_lists = Vec::from_iter(self.mixed.iter().map(|(_, list)| *list));
         let mut left = &all_lists[..];
-        let mut merged: HashMap<(Filter, &[u32]), Option<Picks>> = HashMap::default();
-        let mut indexes = Vec::new();
+        let mut watchers = Vec::new();
         for own in self.mixed.chunk_by(|one, next| one.0 == next.0) {
-            let watcher = registry.watcher_of(own[0].0);
-            let lists;
-            (lists, left) = left.split_at(own.len());
-            if let (Filter::All, &[only]) = (watcher.filter, lists) {
-                matched.push((watcher.slot, self.lists[only as usize].1.share()));
-                continue;
-            }
-            let picks = merged.entry((watcher.filter, lists)).or_insert_with(|| {
-                indexes.clear();
-                for &list in lists {
-                    self.lists[list as usize].1.append_to(&mut indexes);
-                }
-                indexes.retain(|&index| watcher.filter.passes(records[index as usize].kind()));
-                indexes.sort();
-                Picks::from_sorted(&indexes)
-            });
-            matched.extend(picks.clone().map(|picks| (watcher.slot, picks)));
+            let (lists, rest) = left.split_at(own.len());
+            left = rest;
+            let (watcher, filter) = registry.watcher_of(own[0].0);
+            watchers.push((lists, filter, watcher));
         }
         self.mixed.clear();
+        watchers.sort_unstable_by_key(|&(lists, filter, slot)| (lists, filter as u8, slot));
+        let mut indexes = Vec::new();
+        for equal in watchers.chunk_by(|one, next| one.0 == next.0 && one.1 == next.1) {
+            let (lists, filter, _) = equal[0];
+            indexes.clear();
+            for &list in lists {
+                self.lists[list as usize].1.append_to(&mut indexes);
+            }
+            indexes.retain(|&index| filter.passes(records[index as usize].kind()));
+            indexes.sort();
+            if let Some(picks) = Picks::from_sorted(&indexes) {
+                let shared = equal.iter().map(|&(_, _, slot)| (slot, picks.clone()));
+                self.matched.extend(shared);
+            }
+        }
     }
 
     fn shrink_to(&mut self, capacity: usize) {
         self.lists.shrink_to(capacity);
         self.plain.shrink_to(capacity);
         self.mixed.shrink_to(capacity);
+        self.matched.shrink_to(capacity);
     }
 }
 
@@ -239,7 +233,7 @@ mod tests {
             (Selector::exact("0"), Filter::All),
             (Selector::prefix("1"), Filter::All),
             (Selector::exact("0"), Filter::Puts),
-            (Selector::any(["0", "2"]), Filter::All),
+            (Selector::any(["0", "2"].map(Selector::exact)), Filter::All),
         ];
         let watchers = Vec::from_iter(kinds.iter().cycle().take(40).cloned());
         for events in [8, 256, 2_000] {

@@ -9,7 +9,7 @@ use crate::registry::slab::Slot;
 
 /// Guarded by the dispatch lock. All but the first five is scratch, which carries nothing from one
 /// step to the next.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct DispatchState {
     /// The number of events in a segment, unless one transaction is larger.
     pub(crate) segment_events: usize,
@@ -32,13 +32,7 @@ impl DispatchState {
     pub(crate) fn new(segment_events: usize) -> Self {
         Self {
             segment_events,
-            rest: None,
-            more_waits: false,
-            is_poisoned: false,
-            stragglers: Stragglers::default(),
-            buffer: Records::default(),
-            matcher: Matcher::default(),
-            cancelled: Vec::new(),
+            ..Self::default()
         }
     }
 }
