@@ -25,8 +25,8 @@ use crate::log::segment::Run;
 ///
 /// A watcher that matches at most an eighth of an allocation, by events and by bytes, shares it only if it is small: at
 /// most 16 KiB or a third of the watcher's [byte capacity](crate::WatchOptions::capacity_bytes), whichever is larger.
-/// Otherwise that watcher gets a copy of its events, unless they alone exceed its byte capacity, or the copies of other
-/// watchers already take as much memory as the whole transaction. If a watcher matches more than an eighth, its events can
+/// Otherwise that watcher gets a copy of its events, unless they alone exceed its byte capacity, or other watchers have
+/// already copied as many bytes as the whole transaction has. If a watcher matches more than an eighth, its events can
 /// keep the whole allocation alive, whatever its size.
 ///
 /// For long-term storage, keep [`key_bytes`](Self::key_bytes) and [`value_bytes`](Self::value_bytes),

@@ -217,9 +217,11 @@ impl WatchOptions {
     /// An empty queue can exceed the limit in two ways. It accepts one transaction of any size. It also accepts
     /// events that share their allocation with other events, and can then keep up to twice this amount in memory.
     ///
-    /// Beyond the limit, a queue may keep one whole transaction of over 512 events in memory, if the watcher matches at
-    /// least eight of them. All watchers share that memory, whereas their own copies would multiply it. A stalled watcher
-    /// thus holds this many bytes and one such transaction, and at most as much again in events that it has begun to receive.
+    /// Each queue may also keep one transaction of over 512 events without counting it, if the watcher matches at least
+    /// eight of them. A stalled watcher then keeps that whole transaction in memory. All watchers share that memory, whereas
+    /// their own copies would multiply it.
+    ///
+    /// A receive takes all queued events at once. The limit does not count those that it has yet to return.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, WatchOptions};

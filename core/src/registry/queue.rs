@@ -22,6 +22,7 @@
 //! the progress from going backwards, `advance` moves `next` even after a close, and `close` reads the dispatched
 //! revision under the lock. `models/loom.rs` covers both.
 
+mod capacity;
 mod ends;
 pub(crate) mod gaps;
 
@@ -49,7 +50,7 @@ use gaps::Gap;
 #[repr(C)]
 pub(crate) struct Queue {
     state: SpinThenSleepMutex<State>,
-    /// The bytes that the queued runs may keep in memory.
+    /// The bytes that the queued runs may keep in memory, apart from one [large transaction](capacity).
     pub(crate) capacity_bytes: usize,
     /// The number of events that may be queued.
     pub(crate) capacity: u32,
@@ -80,7 +81,7 @@ struct State {
     events: u32,
     /// The first revision that was neither queued nor read from the history.
     next: Revision,
-    /// The bytes that the queued runs keep in memory, apart from the [kept](Self::kept) one.
+    /// The bytes that the queued runs keep in memory, apart from the [kept](Rare::kept) one.
     bytes: usize,
     runs: Runs,
     waiter: Option<Waiter>,
@@ -96,11 +97,16 @@ struct Rare {
     last: Option<Revision>,
     /// A second handle of the waiter: see [`Queue::take_reminder`].
     reminder: Option<Waiter>,
+    /// The first revision of the run that the queue keeps [without a charge](capacity).
+    kept: Option<Revision>,
 }
 
 impl Rare {
     fn is_unused(&self) -> bool {
-        self.gaps.is_empty() && self.last.is_none() && self.reminder.is_none()
+        self.gaps.is_empty()
+            && self.last.is_none()
+            && self.reminder.is_none()
+            && self.kept.is_none()
     }
 }
 
@@ -144,20 +150,6 @@ impl State {
             self.next = self.next.max(self.last() + 1);
         }
         self.cut_off = true;
-    }
-
-    /// The run of a large transaction that the queue keeps without a charge: the first one, if there are several.
-    ///
-    /// Each watcher of a crowd may want slightly different records of a large transaction. Their copies would multiply its
-    /// memory, and a charge for the whole transaction would leave no capacity for later events.
-    fn kept(&self) -> Option<&Run> {
-        self.runs.iter().find(|run| run.is_worth_sharing())
-    }
-
-    /// Whether this run would be the [kept](Self::kept) one.
-    #[inline(always)]
-    fn would_keep(&self, run: &Run) -> bool {
-        run.is_worth_sharing() && self.kept().is_none()
     }
 
     fn first_queued(&self) -> Option<Revision> {
@@ -266,12 +258,6 @@ impl Enqueued {
         was_behind: false,
     };
 }
-
-/// Sparse runs share their segments until the queue holds `capacity_bytes / SHARED_FRACTION` bytes. If every event
-/// were copied out of its segment, a watcher that keeps up would spend most of its time on the copies.
-///
-/// A full segment of long values is a little above a quarter of the default bytes, and must fit.
-const SHARED_FRACTION: usize = 3;
 
 impl Queue {
     /// Creates a live queue at revision 0. [`start_at`](Self::start_at) sets the real start.
@@ -382,74 +368,6 @@ impl Queue {
         }
     }
 
-    /// Whether the run fits together with its whole segment.
-    #[inline(always)]
-    fn has_room_for(&self, run: &Run, state: &State) -> bool {
-        state.events as usize + run.len() <= self.capacity as usize
-            && state.bytes + run.bytes() <= self.capacity_bytes
-    }
-
-    /// Whether the watcher may keep segments of this many bytes in memory, even for a few of their records.
-    #[inline(always)]
-    pub(crate) fn may_share(&self, bytes: usize) -> bool {
-        bytes <= self.capacity_bytes / SHARED_FRACTION
-    }
-
-    /// Queues a run that fits.
-    #[inline(always)]
-    fn push_run(&self, state: &mut State, mut run: Run, copies: &mut Copies) {
-        if !self.may_share(state.bytes + run.bytes()) {
-            run = self.copy_if_worthwhile(state, run, copies);
-        }
-        state.events += run.len() as u32;
-        if !state.would_keep(&run) {
-            state.bytes += run.bytes();
-        }
-        state.runs.push_back(run);
-    }
-
-    /// Copies the run out of its segment, if the segment would take too much of the queue's bytes.
-    #[inline(never)]
-    fn copy_if_worthwhile(&self, state: &State, run: Run, copies: &mut Copies) -> Run {
-        if state.would_keep(&run) {
-            // The queue needs no copy, so every copy counts against the budget that all queues share.
-            copies.detach_unless_dense(run, 0)
-        } else if state.bytes + run.bytes() <= self.capacity_bytes {
-            copies.detach_if_sparse(run, self.capacity_bytes)
-        } else if state.runs.is_empty() {
-            // An empty queue accepts one revision of any size, so the run may far exceed `capacity_bytes`.
-            copies.detach_unless_dense(run, self.capacity_bytes)
-        } else {
-            copies.detach(run)
-        }
-    }
-
-    /// Counts the events from `skip` on that fit into the queue. Only whole revisions count, and the first revision
-    /// always fits into an empty queue.
-    fn count_fitting(&self, run: &Run, skip: usize, state: &State) -> usize {
-        let room = self.capacity.saturating_sub(state.events) as usize;
-        let room_bytes = self.capacity_bytes.saturating_sub(state.bytes);
-        let due = run.len() - skip;
-        if due <= room && run.bytes() <= room_bytes {
-            return due;
-        }
-        let (mut fits, mut bytes) = (0, 0);
-        while fits < due {
-            let start = skip + fits;
-            let end = run.revision_end(start);
-            let must_fit = fits == 0 && state.runs.is_empty();
-            if end - skip > room {
-                return if must_fit { end - skip } else { fits };
-            }
-            bytes += (start..end).map(|nth| run.bytes_of(nth)).sum::<usize>();
-            if bytes > room_bytes && !must_fit {
-                return fits;
-            }
-            fits = end - skip;
-        }
-        fits
-    }
-
     /// A second way to wake a task with [`Overflow::Cancel`], once a quarter of its queue is full.
     ///
     /// The thread that has taken its waiter may get no CPU time to wake it. The publisher would meanwhile fill the
@@ -480,6 +398,7 @@ impl Queue {
             mem::swap(&mut state.runs, ready);
             state.events = 0;
             state.bytes = 0;
+            state.forget_kept();
             return Taken::Runs;
         }
         if !state.is_open()

@@ -76,14 +76,7 @@ impl State {
         while self.runs.front().is_some_and(|run| run.first() < revision)
             && let Some(run) = self.runs.pop_front()
         {
-            self.events -= run.len() as u32;
-            // The kept run was never charged. The next such run takes its place, and is no longer charged either.
-            let released = if run.is_worth_sharing() {
-                self.kept()
-            } else {
-                Some(&run)
-            };
-            self.bytes -= released.map_or(0, Run::bytes);
+            self.release(&run);
             ready.push_back(run);
         }
     }

@@ -96,7 +96,10 @@ fn keeps_one_large_transaction_without_a_charge() {
     let queued = |run| queue.enqueue(run, &mut Copies::default()).queued;
     assert_eq!(queued(large_run(1)), 600);
     assert_eq!(queued(run(2..3)), 1);
-    assert_eq!(queued(large_run(3)), 0);
+    queue.take(&mut Runs::default(), None, || 2);
+    assert_eq!(queued(large_run(3)), 600);
+    assert_eq!(queued(run(4..5)), 1);
+    assert_eq!(queued(large_run(5)), 0);
 }
 
 #[test]
@@ -115,10 +118,13 @@ fn gap_releases_only_the_charged_bytes() {
     queue.enqueue_gap(gap, None, &mut Copies::default(), &mut Wakes::default());
     enqueue(large_run(3));
     enqueue(run(4..5));
-    let small = run(4..5).bytes();
-    assert_eq!(queue.state.lock().bytes, large_run(3).bytes() + small);
+    let charged = large_run(3).bytes() + run(4..5).bytes();
+    assert_eq!(queue.state.lock().bytes, charged);
     queue.take(&mut Runs::default(), None, || 4);
-    assert_eq!(queue.state.lock().bytes, small);
+    assert_eq!(queue.state.lock().bytes, charged);
+    // The kept run has left, so the queue keeps the next one.
+    enqueue(large_run(5));
+    assert_eq!(queue.state.lock().bytes, charged);
 }
 
 /// A dispatcher that found the watcher before its end may come late.
