@@ -218,8 +218,8 @@ impl WatchOptions {
     /// events that share their allocation with other events, and can then keep up to twice this amount in memory.
     ///
     /// Each queue may also keep one transaction of over 512 events without counting it, if the watcher matches at least
-    /// eight of them. A stalled watcher then keeps that whole transaction in memory. All watchers share that memory, whereas
-    /// their own copies would multiply it.
+    /// eight of them. A stalled watcher then keeps that whole transaction in memory. The watchers of one transaction share
+    /// that memory, whereas their own copies would multiply it.
     ///
     /// A receive takes all queued events at once. The limit does not count those that it has yet to return.
     ///

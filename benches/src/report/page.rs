@@ -45,7 +45,7 @@ row with each other, not with another machine's.
 - Where a *handler blocks*, a task publishes on a runtime with two workers. The first watcher that receives the event blocks its worker.
 - On the *loaded node*, clients await their writes of random keys for 300 ms. One task commits for 50 µs, and then applies and publishes up to 256 writes.
   Watchers are tasks on the same two workers. Nothing limits the events in flight, so a peer may lose some. Each bounded channel of d-engine and the router holds
-  65,536 events, like kvwatch's history. One delivery in 61 is timed, and the clock runs until the last of those. The means are geometric, apart from that of the lost share.
+  65,536 events, like kvwatch's history. The first event and one delivery in 61 are timed, and the clock runs until the last of those. The means are geometric, apart from that of the lost share.
 - In the *idle node's apply loop*, a task publishes a chunk of entries on each tick of the timer. The means cover eight shapes, from one watcher to 1,000.
   *Task* means `inline_dispatch(false)` with `run_async`. The *router* is d-engine's design: a `broadcast` to one task, and a channel per watcher.
 
