@@ -10,12 +10,14 @@ use crate::change::Revision;
 /// revisions in the range may have had no matching event.
 ///
 /// To recover, read the store at [`last`](Self::last) or later, and skip the events up to the revision
-/// of that read. If the lag [`heals`](Self::heals), no read is needed, because the next transaction
-/// makes up for it.
+/// of that read. If the lag [`heals`](Self::heals), and your last read was at a revision before the lag, no read is
+/// needed, because the next transaction makes up for it.
 ///
 /// A first lag for [evicted](LagReason::Removed) events covers only those events. If the watcher falls out of the
-/// history again while its consumer reads the store, the second lag reaches up to the hub's revision at the time of the
-/// first, so that the watcher can catch up. An engine with a [`Replay`](crate::Replay) source extends no lag.
+/// history again before it has caught up, the next lag also skips twice as many revisions as the watcher has fallen
+/// behind in between. For example, if 10 writes evict 10 events while the consumer reads the store, the second lag
+/// covers 30, which leaves time for another read. It skips nothing that was published after the previous lag. An engine
+/// with a [`Replay`](crate::Replay) source extends no lag.
 ///
 /// ```
 /// # use kvwatch_core::{Builder, Change, LagReason, RecvError};
@@ -45,9 +47,10 @@ pub struct Lagged {
     /// of the watcher's keys differs, the watcher gets no event for it. Applying the difference to the state at
     /// `first - 1` yields the current state, without reading the store.
     ///
-    /// Do not apply the difference to a state that was read at a revision inside the lag: a key that was created and
-    /// deleted during the lag would remain. Only [`Publisher::resync`](crate::Publisher::resync) produces healing
-    /// lags, and only for watchers without a [`Filter`](crate::Filter).
+    /// **If your copy was read at a revision from `first` to `last`, as from a node that is ahead, read the store again.**
+    /// The difference lacks a key that was created and deleted during the lag, so that key would remain. Only
+    /// [`Publisher::resync`](crate::Publisher::resync) produces healing lags, and only for watchers without a
+    /// [`Filter`](crate::Filter).
     pub heals: bool,
 }
 

@@ -40,7 +40,7 @@ pub use permit::{Permit, ReserveError};
 /// | --- | --- | --- |
 /// | one change | [`publish`](Self::publish) | [`publish_async`](Self::publish_async) |
 /// | several changes atomically | [`publish_transaction`](Self::publish_transaction) | [`publish_transaction_async`](Self::publish_transaction_async) |
-/// | a commit that can fail, in a store without revisions | [`commit`](Self::commit) | [`commit`](Self::commit) within `spawn_blocking` |
+/// | a commit that can fail, in a store of this process without revisions | [`commit`](Self::commit) | [`commit`](Self::commit) within `spawn_blocking` |
 /// | transactions that the store numbers itself | [`publish_transactions`](Self::publish_transactions) | [`publish_transactions_async`](Self::publish_transactions_async) |
 /// | any of these from borrowed keys and values | [`draft`](Self::draft) | [`draft`](Self::draft) |
 ///

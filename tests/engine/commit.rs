@@ -62,6 +62,43 @@ fn reliable_failed_commit_is_a_lag_at_once() {
 }
 
 #[test]
+fn failed_commit_spares_other_keys() {
+    for fail in FAILURES {
+        for history in [0, 100] {
+            let builder = Builder::new().history_events(history);
+            let (mut publisher, hub, _dispatcher) = inline_engine(builder);
+            let mut all = hub.watch(Selector::all()).unwrap();
+            let mut other = hub.watch("other").unwrap();
+            fail(&mut publisher);
+            publisher.commit([put("other")], succeed).unwrap();
+            assert_eq!(received(&mut all), [Lag(1, 1), Event(2)]);
+            assert_eq!(received(&mut other), [Event(2)]);
+        }
+    }
+}
+
+#[test]
+fn failed_commit_without_changes_is_no_lag() {
+    let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new());
+    let mut watcher = hub.watch(Selector::all()).unwrap();
+    publisher.commit([], || Err("locked")).unwrap_err();
+    // A mirror that has read during the commit waits for its revision.
+    hub.wait_for(1, HANG).unwrap();
+    assert_eq!(received(&mut watcher), []);
+}
+
+#[test]
+fn earlier_doubt_is_a_lag_for_all() {
+    for fail in FAILURES {
+        let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new());
+        let mut other = hub.watch("other").unwrap();
+        drop(publisher.reserve().unwrap());
+        fail(&mut publisher);
+        assert_eq!(received(&mut other), [Lag(1, 2)]);
+    }
+}
+
+#[test]
 fn failed_commit_ends_a_resumable_engine() {
     let drop_permit: fn(&mut Publisher) = |publisher| drop(publisher.reserve().unwrap());
     for fail in FAILURES.into_iter().chain([drop_permit]) {

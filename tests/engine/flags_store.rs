@@ -117,6 +117,16 @@ mod tests {
     }
 
     #[test]
+    fn statement_without_a_row_publishes_no_change() {
+        let service = Service::start(Builder::new());
+        let mut watcher = service.hub.watch(Selector::all()).unwrap();
+        service.store.lock().write("missing", None).unwrap();
+        service.store.lock().write("old", None).unwrap();
+        assert_eq!(watcher.recv().unwrap().key(), "flags/old");
+        service.assert_copies_equal_sql();
+    }
+
+    #[test]
     fn refused_and_cancelled_requests_reload_nobody() {
         let service = Service::start(Builder::new());
         let runtime = tokio::runtime::Runtime::new().unwrap();

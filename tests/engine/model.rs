@@ -94,7 +94,10 @@ fn op() -> impl Strategy<Value = Op> {
         1 => (0..12_u64).prop_map(Op::Compact),
         1 => (1..5_u64).prop_map(Op::Lost),
         2 => (0..5_u64, changes()).prop_map(|(count, changes)| Op::Resync(count, changes)),
-        2 => prop::sample::select(vec![Op::DropPermit, Op::AbortPermit, Op::CancelPublish, Op::FailCommit]),
+        2 => prop::sample::select(vec![Op::DropPermit, Op::AbortPermit, Op::CancelPublish]),
+        2 => changes().prop_map(Op::FailCommit),
+        1 => (any::<usize>(), 1..4_usize, 1..5_usize)
+            .prop_map(|(which, commits, lags)| Op::Outrun(which, commits, lags)),
     ]
 }
 

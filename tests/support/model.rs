@@ -5,8 +5,7 @@
 
 mod history;
 
-use std::collections::VecDeque;
-use std::mem;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::task::{Context, Poll, Waker};
 
 use kvwatch::{
@@ -28,14 +27,17 @@ pub enum Op {
     Publish(Vec<Change>),
     /// Commit and publish these changes in one call.
     Commit(Vec<Change>),
-    /// Fail within such a commit.
-    FailCommit,
+    /// Fail within a commit of these changes.
+    FailCommit(Vec<Change>),
     /// Publish transactions. The number is the distance to the previous revision.
     PublishMany(Vec<(u64, Vec<Change>)>),
     /// Register a watcher.
     Watch(WatchSpec),
     /// Receive with one of the watchers: its index, the number of receives, and the way.
     Receive(usize, usize, ReceiveMode),
+    /// Let one of the watchers fall out of a short history again and again: its index, the number of commits during
+    /// its pause after each lag, and the number of pauses.
+    Outrun(usize, usize, usize),
     /// Close one of the watchers.
     Close(usize),
     /// Drop one of the watchers.
@@ -110,6 +112,8 @@ struct ModelWatcher {
     catching_up: bool,
     /// The last revision at the watcher's last lag for evicted events.
     head_at_lag: Revision,
+    /// The last revision of that lag.
+    end_of_lag: Revision,
     ended: Option<EndReason>,
 }
 
@@ -124,6 +128,8 @@ pub struct Model {
     lags: usize,
     /// The revisions that the publisher has reported as lost.
     lost: Vec<Revision>,
+    /// The changes of the failed commits, which are lost only for the watchers of their keys.
+    failed: BTreeMap<Revision, Vec<Change>>,
     /// The last revision, which may be lost.
     last: Revision,
     is_sparse: bool,
@@ -149,6 +155,7 @@ impl Model {
             watching: Vec::new(),
             lags: 0,
             lost: Vec::new(),
+            failed: BTreeMap::new(),
             last: 0,
             is_sparse,
             is_in_doubt: false,
@@ -167,14 +174,8 @@ impl Model {
             Op::Commit(changes) => {
                 self.publish(vec![(self.next_assigned(), changes)], Call::Commit)
             }
-            Op::FailCommit => {
-                drop(
-                    self.publisher
-                        .commit([put("a")], || Err::<(), _>("on purpose")),
-                );
-                self.expect_loss(self.next_assigned());
-                self.compare()
-            }
+            Op::FailCommit(changes) => self.fail_commit(changes),
+            Op::Outrun(which, commits, pauses) => self.outrun(which, commits, pauses),
             Op::PublishMany(entries) => {
                 let mut revision = self.last;
                 let numbered = entries.into_iter().map(|(gap, changes)| {
@@ -331,6 +332,44 @@ impl Model {
         self.compare()
     }
 
+    fn fail_commit(&mut self, changes: Vec<Change>) -> Result<(), String> {
+        drop(self.publisher.commit(changes.clone(), || Err("on purpose")));
+        if self.is_in_doubt {
+            self.expect_loss(self.next_assigned());
+            return self.compare();
+        }
+        self.last += 1;
+        // The history counts each key as one event, and a commit without keys too.
+        let keys = BTreeSet::from_iter(changes.iter().map(Change::key));
+        self.history.publish(&[(self.last, keys.len().max(1))]);
+        for watching in &mut self.watching {
+            let is_concerned = watching.spec.watches_any(&changes);
+            watching.catching_up |= is_concerned && watching.trace.start <= self.last;
+        }
+        // The store may have committed, so the checker requires a lag in place of these changes.
+        self.log.transactions.push((self.last, changes.clone()));
+        self.log.dropped.insert(self.last);
+        self.failed.insert(self.last, changes);
+        self.compare()
+    }
+
+    fn outrun(&mut self, which: usize, commits: usize, pauses: usize) -> Result<(), String> {
+        let Some(which) = which.checked_rem(self.watching.len()) else {
+            return Ok(());
+        };
+        let write = |model: &mut Self, commits| {
+            (0..commits).try_for_each(|_| model.step(Op::Publish(vec![put("a")])))
+        };
+        // More than any queue and short history hold together.
+        write(self, 26)?;
+        for _ in 0..pauses {
+            let lags = self.lags;
+            while self.lags == lags && self.receive(which, ReceiveMode::Try)? {}
+            write(self, commits)?;
+        }
+        Ok(())
+    }
+
     fn next_assigned(&self) -> Revision {
         self.last + 1 + Revision::from(self.is_in_doubt)
     }
@@ -439,6 +478,7 @@ impl Model {
             queued: VecDeque::new(),
             catching_up: due <= last,
             head_at_lag: 0,
+            end_of_lag: 0,
             ended: None,
         };
         watching.compare()?;
@@ -446,17 +486,31 @@ impl Model {
         Ok(())
     }
 
+    /// Whether the commit of this revision has failed, and has one of the watcher's keys.
+    fn has_failed(&self, revision: Revision, spec: &WatchSpec) -> bool {
+        let changes = self.failed.get(&revision);
+        changes.is_some_and(|changes| spec.watches_any(changes))
+    }
+
     /// Whether a watcher with this progress may find this lag in its queue, whatever has happened to the history since.
-    fn is_exact(&self, lagged: Lagged, progress: Revision, can_heal: bool) -> bool {
-        if lagged != lost(progress + 1, lagged.last, lagged.heals) {
+    fn is_exact(&self, lagged: Lagged, progress: Revision, spec: &WatchSpec) -> bool {
+        // Other keys' revisions may lie between the watcher's progress and a failed commit.
+        let first = if self.has_failed(lagged.first, spec) {
+            lagged.first.max(progress + 1)
+        } else {
+            progress + 1
+        };
+        if lagged != lost(first, lagged.last, lagged.heals) {
             return false;
         }
         let resyncs = &self.log.resyncs;
-        if !can_heal {
+        let is_missing =
+            |revision| self.lost.contains(&revision) || self.has_failed(revision, spec);
+        if spec.filter != Filter::All {
             // A watcher with a filter loses every resync whole.
             let is_lost = |revision| {
                 let resync = resyncs.range(revision..).next();
-                self.lost.contains(&revision) || resync.is_some_and(|(_, first)| *first <= revision)
+                is_missing(revision) || resync.is_some_and(|(_, first)| *first <= revision)
             };
             let spares_difference = resyncs.contains_key(&(lagged.last + 1));
             return !spares_difference && (lagged.first..=lagged.last).all(is_lost);
@@ -468,7 +522,7 @@ impl Model {
         let within = resyncs.range(lagged.first..=lagged.last).next();
         let within = within.filter(|(_, first)| **first < lagged.first);
         let rest = within.map_or(lagged.first, |(revision, _)| revision + 1);
-        (rest..=lagged.last).all(|revision| self.lost.contains(&revision))
+        (rest..=lagged.last).all(is_missing)
     }
 
     /// Receives once. Returns whether there was an event or a lag.
@@ -488,9 +542,9 @@ impl Model {
                 let can_heal = watching.spec.filter == Filter::All;
                 let mut reaches = 0;
                 if lagged.reason == LagReason::Removed {
-                    reaches = mem::replace(&mut watching.head_at_lag, self.last);
+                    reaches = watching.extended_end(lagged, self.history.floor, self.last);
                 }
-                let is_queued = self.is_exact(lagged, before, can_heal);
+                let is_queued = self.is_exact(lagged, before, &self.watching[which].spec);
                 let is_due = if reaches >= self.history.floor {
                     lagged == removed(lagged.first, reaches) && lagged.first < self.history.floor
                 } else {
@@ -525,7 +579,25 @@ impl Model {
     }
 }
 
+impl WatchSpec {
+    fn watches_any(&self, changes: &[Change]) -> bool {
+        (changes.iter()).any(|change| self.selector.matches(change.key()))
+    }
+}
+
 impl ModelWatcher {
+    /// Notes a lag for evicted events, and returns the revision up to which the engine may extend it.
+    fn extended_end(&mut self, lagged: Lagged, floor: Revision, head: Revision) -> Revision {
+        let written = head - self.head_at_lag;
+        let passed = lagged.first - 1 - self.end_of_lag;
+        let evicted = floor.saturating_sub(lagged.first);
+        let cost = written.saturating_sub(passed).max(evicted);
+        let end = (floor - 1 + 2 * cost).min(self.head_at_lag);
+        self.head_at_lag = head;
+        self.end_of_lag = lagged.last;
+        end
+    }
+
     fn receive(&mut self, mode: ReceiveMode) -> Result<Item, TryRecvError> {
         // A receive takes the whole queue, so that a watcher that cancels has room again.
         if self.watcher_is_dry() {

@@ -15,7 +15,7 @@ use crate::selector::NaiveSelector;
 pub struct Log {
     /// Every transaction that was published, or dropped by a lossy publish.
     pub transactions: Vec<(Revision, Vec<Change>)>,
-    /// The revisions that a lossy publish dropped.
+    /// The revisions that a lossy publish dropped, or whose commit failed.
     pub dropped: BTreeSet<Revision>,
     /// The transactions that are the difference of a resync: the first revision of the gap before
     /// each.

@@ -15,9 +15,8 @@ use crate::{Change, Revision, Selector};
 /// Every `FnMut(SnapshotRequest) -> Result<Snapshot, E>` is a reader. [`read_async`] turns a
 /// closure that returns a future into one.
 ///
-/// If your store has no revisions, return its current rows in `Snapshot::at(request.at_least())`. **Do not read a
-/// replica then.** The mirror takes every such read as current, so it would miss the changes that the replica lacks. A
-/// store with replicas must pass its own revisions to each publish, and to each snapshot.
+/// If your store has no revisions, return its current rows in `Snapshot::at(request.at_least())`.
+/// [Only a store that passes its own revisions may read a replica](crate::guide::library#keep-a-copy).
 ///
 /// A read must be consistent: it must contain every commit up to its revision and no later one. A store
 /// that is read in pages must read all pages at the same version, or in one transaction:

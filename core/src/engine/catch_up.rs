@@ -108,6 +108,8 @@ struct Rare {
     unsent_up_to: Revision,
     /// The history's newest revision at the last lag for evicted events, until the watcher has caught up.
     head_at_lag: Revision,
+    /// The number of revisions by which that lag has left the watcher behind `head_at_lag`.
+    backlog_at_lag: u64,
     /// Held while the watcher reads from the store.
     log_reader: Option<LogReader>,
     /// The last lag that heals.
@@ -268,12 +270,20 @@ impl HistoryCursor {
     /// Reports evicted events as a lag.
     ///
     /// After such a lag, the watcher stands at the history's oldest event. Any write evicts that event while the
-    /// consumer reads its store, so the consumer would get another lag after each read. That read has everything up to
-    /// the history's head at the time of the lag, so the next lag reaches that far, and the watcher gains a lead.
+    /// consumer reads its store, so the consumer would get another lag after each read. The next lag therefore gives
+    /// the watcher a lead of twice what its pause has cost. A consumer that only logs its lags pauses briefly, and loses
+    /// little. The lead ends at the history's head at the time of the previous lag, which the consumer's read contains.
     fn skip_evicted(&mut self, engine: &Engine, mut evicted: Lagged) -> Covered {
         let rare = self.rare.get_or_insert_default();
         let head = engine.pipeline().revisions.appended();
-        evicted.last = evicted.last.max(mem::replace(&mut rare.head_at_lag, head));
+        // The pause has cost the growth of the backlog. A few large transactions can evict more revisions than that.
+        let backlog = head.saturating_sub(evicted.first - 1);
+        let growth = backlog.saturating_sub(rare.backlog_at_lag);
+        let cost = growth.max(evicted.last - evicted.first + 1);
+        let with_lead = evicted.last.saturating_add(cost.saturating_mul(2));
+        evicted.last = evicted.last.max(with_lead.min(rare.head_at_lag));
+        rare.head_at_lag = head;
+        rare.backlog_at_lag = head.saturating_sub(evicted.last);
         Covered::new(evicted.last, Some(evicted))
     }
 

@@ -40,11 +40,12 @@ impl Resync {
 
     /// The events and bytes that the lost keys count as, so that the history's bounds cover them.
     pub(crate) fn weight_of_lost_keys(&self) -> (usize, usize) {
-        let parts = self
-            .lost_keys
-            .as_deref()
-            .map_or(&[][..], Selector::as_parts);
-        (parts.len(), parts.iter().map(|it| it.start().len()).sum())
+        let Some(parts) = self.lost_keys.as_deref().map(Selector::as_parts) else {
+            return (0, 0);
+        };
+        let bytes = parts.iter().map(|part| part.start().len()).sum();
+        // A failed commit without changes has no keys, but its entry takes memory too.
+        (parts.len().max(1), bytes)
     }
 
     /// The revision of the difference.

@@ -2,9 +2,9 @@
 
 use std::error::Error;
 use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use super::Publisher;
-use super::tasks::Unnumbered;
 use crate::change::{Change, Revision};
 use crate::engine::sender::WaitPolicy;
 use crate::error::PublishErrorKind;
@@ -14,7 +14,12 @@ impl Publisher {
     /// Runs your store's `commit`, and publishes `changes` as one transaction. The engine assigns the revision.
     /// Waits for capacity before the commit.
     ///
-    /// If `commit` fails or panics, the store may have committed anyway, so watchers get a lag at once. Run the steps
+    /// **Use it only for a store in this process.** Across a network, a commit can take effect after its error, and
+    /// after a mirror has read the store again. Such a store needs a revision of its own, and a
+    /// [`Committer`](https://docs.rs/kvwatch/latest/kvwatch/struct.Committer.html).
+    ///
+    /// If `commit` fails or panics, the store may have committed anyway, so the watchers of the keys in `changes` get a
+    /// lag at once. If an earlier write is [in doubt](super::Permit#a-dropped-permit), all watchers get it. Run the steps
     /// that can refuse a write, such as its SQL statements, before this call. Their errors then cause no lag.
     ///
     /// An engine with a [`Lineage`](crate::Lineage) or a [`Replay`](crate::Replay) source ends with
@@ -28,10 +33,28 @@ impl Publisher {
     /// publisher.commit([Change::put("a", "1")], || Ok::<_, &str>(()))?;
     /// assert_eq!(watcher.recv()?.value().unwrap(), "1");
     ///
-    /// let failed = publisher.commit([Change::put("a", "2")], || Err::<(), _>("the disk is full"));
+    /// let failed = publisher.commit([Change::put("a", "2")], || Err("the disk is full"));
     /// assert!(failed.is_err());
     /// assert!(matches!(watcher.recv(), Err(RecvError::Lagged(_))));
     /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// `Ok(())` means that the store has every change. `commit` can return no other value, because a count of 0 or an
+    /// inner error would mean that the store has refused the write. Check such a result before this call, as
+    /// [the guide](https://docs.rs/kvwatch/latest/kvwatch/guide/library/#keep-a-copy) does.
+    ///
+    /// ```compile_fail,E0308
+    /// # use kvwatch_core::{Builder, Change};
+    /// # let (mut publisher, _hub) = Builder::new().spawn().unwrap();
+    /// let update = || Ok::<usize, &str>(0); // It matches no row.
+    /// publisher.commit([Change::put("a", "1")], || update()).unwrap();
+    /// ```
+    ///
+    /// ```compile_fail,E0308
+    /// # use kvwatch_core::{Builder, Change};
+    /// # let (mut publisher, _hub) = Builder::new().spawn().unwrap();
+    /// let compare_and_swap = || Ok::<Result<(), &str>, &str>(Err("conflict"));
+    /// publisher.commit([Change::put("a", "1")], || compare_and_swap()).unwrap();
     /// ```
     ///
     /// The commit must block, so that no cancellation can come between it and the publish. In a task, call this
@@ -50,18 +73,21 @@ impl Publisher {
     /// [`Store`](CommitError::Store) with the error of `commit`, or [`Publish`](CommitError::Publish) with those of
     /// [`publish_transaction`](Self::publish_transaction). If the engine has ended or refuses the changes, `commit`
     /// does not run.
-    pub fn commit<T, E>(
+    pub fn commit<E>(
         &mut self,
         changes: impl IntoIterator<Item = Change>,
-        commit: impl FnOnce() -> Result<T, E>,
+        commit: impl FnOnce() -> Result<(), E>,
     ) -> Result<Revision, CommitError<E>> {
         let next = self.sender.next_assigned();
         let chunk = self.sender.empty_chunk().collect([(next, changes)]);
         self.sender.begin_commit(&chunk)?;
-        let mut unnumbered = Unnumbered::new(self);
-        commit().map_err(CommitError::Store)?;
-        let sender = &mut unnumbered.take().sender;
-        let published = sender.publish_chunk(chunk, WaitPolicy::Try);
+        let outcome = catch_unwind(AssertUnwindSafe(commit));
+        if !matches!(outcome, Ok(Ok(()))) {
+            self.sender.lose_keys_of(&chunk);
+        }
+        let committed = outcome.unwrap_or_else(|panic| resume_unwind(panic));
+        committed.map_err(CommitError::Store)?;
+        let published = self.sender.publish_chunk(chunk, WaitPolicy::Try);
         published.map_err(|refused| refused.kind().into())
     }
 }

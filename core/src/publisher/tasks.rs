@@ -247,16 +247,16 @@ impl Publisher {
     }
 }
 
-/// A commit that is running or waits for capacity, and has no revision yet. Dropping it before the publish reports it as lost.
+/// A commit that waits for capacity, and has no revision yet. Dropping it before the publish reports it as lost.
 ///
 /// It is created before the future, because `select!` may drop a future before its first poll.
-pub(super) struct Unnumbered<'a> {
+struct Unnumbered<'a> {
     publisher: &'a mut Publisher,
     is_taken: bool,
 }
 
 impl<'a> Unnumbered<'a> {
-    pub(super) fn new(publisher: &'a mut Publisher) -> Self {
+    fn new(publisher: &'a mut Publisher) -> Self {
         Self {
             publisher,
             is_taken: false,
@@ -265,7 +265,7 @@ impl<'a> Unnumbered<'a> {
 
     /// Takes the publisher. The caller must publish at once, because the drop no longer reports a loss.
     #[inline]
-    pub(super) fn take(&mut self) -> &mut Publisher {
+    fn take(&mut self) -> &mut Publisher {
         self.is_taken = true;
         self.publisher
     }

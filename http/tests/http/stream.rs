@@ -68,7 +68,8 @@ async fn no_value_goes_back_after_interrupted_read() {
             for value in ["1", "2"] {
                 publisher.publish(Change::put("k", value)).unwrap();
             }
-            publisher.commit([], || Err::<(), _>("full")).unwrap_err();
+            let failed = publisher.commit([Change::delete("k")], || Err("full"));
+            failed.unwrap_err();
             publisher.flush(HANG).unwrap();
         }
         let mut snapshot = Snapshot::at(request.at_least());

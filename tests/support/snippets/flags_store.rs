@@ -22,12 +22,13 @@ impl Store {
         // An error of these statements has committed nothing, and causes no lag.
         let change = if let Some(state) = state {
             transaction.execute("REPLACE INTO flags VALUES (?1, ?2)", [name, state])?;
-            Change::put(key, state.to_owned())
+            Some(Change::put(key, state.to_owned()))
         } else {
-            transaction.execute("DELETE FROM flags WHERE name = ?1", [name])?;
-            Change::delete(key)
+            let count = transaction.execute("DELETE FROM flags WHERE name = ?1", [name])?;
+            // A statement can succeed without changing a row. Publish only what it has changed.
+            (count > 0).then(|| Change::delete(key))
         };
-        Ok(self.publisher.commit([change], || transaction.commit())?)
+        Ok(self.publisher.commit(change, || transaction.commit())?)
     }
 
     fn read(&self, request: &SnapshotRequest) -> Result<Snapshot> {

@@ -89,6 +89,20 @@ impl Sender {
         let _ = self.lose(self.next_assigned());
     }
 
+    /// Reports a failed commit as lost, to the watchers of its keys. The commit uses up the revision that
+    /// [`begin_commit`](Self::begin_commit) has announced, because a mirror may be waiting for that revision.
+    #[cold]
+    pub(crate) fn lose_keys_of(&mut self, failed: &Chunk) {
+        if self.skips.is_in_doubt {
+            // An earlier write may have changed any key.
+            return self.lose_unnumbered();
+        }
+        self.close_if_resumable();
+        let empty = self.empty_chunk().collect([(self.next_assigned(), [])]);
+        // Capacity is reserved, so this fails only if the engine has stopped, and has nobody to tell.
+        _ = self.publish_incomplete(empty, Selector::any(failed.keys().map(Selector::exact)));
+    }
+
     /// Publishes the only entry of a chunk as the difference between the store's states before and after a jump.
     pub(crate) fn resync(
         &mut self,
