@@ -67,18 +67,18 @@
 //!   the first such call on.
 //! - `commit`, `publish`, `publish_transaction` and a draft without `at` let the engine assign the revision. After one
 //!   such call, mirrors of that engine never trust a read again, even if the engine has a replay source or sparse revisions.
-//! - Before the first publish, the mirror trusts reads only with a source, a `Committer`, sparse revisions or a
-//!   [`Replay`](crate::Replay) source.
+//! - Before the first publish, the mirror trusts reads only if the engine has a source, a `Committer`, sparse revisions,
+//!   a [`Replay`](crate::Replay) source, a lineage, or both an `epoch` and a `start_revision`.
 //!
-//! If your store passes its own revisions, and a mirror may read during the engine's first commit, call
-//! `publish_transactions(publishing::Entries::new())` once at the start. That call publishes nothing, and makes the
+//! If your engine has none of these, your store passes its own revisions, and a mirror may read during the first commit,
+//! call `publish_transactions(publishing::Entries::new())` once at the start. That call publishes nothing, and makes the
 //! mirror trust that read.
 //!
 //! If the engine assigns the revisions, as with `commit` and `publish`, the store counts differently or not at all, so
 //! the mirror does not judge the number of a read. It takes the read as current, applies the events that were published
 //! during the read, and only then shows the view. This loses no change, unless the read comes from
-//! [a replica](SnapshotReader). One read is special: an empty one at revision 0 is the state before the first publish,
-//! which suits a mirror without a store.
+//! [a replica](crate::guide::library#keep-a-copy). One read is special: an empty one at revision 0 is the state
+//! before the first publish, which suits a mirror without a store.
 //!
 //! A view can then be newer than its revision says, if the mirror lags again while it reads. A store that commits
 //! outside of [`Publisher::commit`](crate::Publisher::commit) has a further limit, because a read may contain a commit

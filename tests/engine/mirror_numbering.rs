@@ -11,7 +11,9 @@ use kvwatch::mirror::{
     StateWatcher, Step, View,
 };
 use kvwatch::source::{Sink, Update};
-use kvwatch::{Builder, Change, Dispatcher, EndReason, Mirror, Publisher, Revision, Selector};
+use kvwatch::{
+    Builder, Change, Dispatcher, EndReason, Lineage, Mirror, Publisher, Revision, Selector,
+};
 use kvwatch_tests::committed::digest;
 use kvwatch_tests::{HANG, Rng, in_time, inline_engine, join_in_time, put};
 
@@ -113,7 +115,7 @@ struct Mirrored {
 }
 
 impl Mirrored {
-    /// Starts an engine at revision 0, beside a store that is at `revision`.
+    /// Starts an engine beside a store that is at `revision`.
     fn new(builder: Builder, revision: Revision) -> Self {
         let (publisher, hub, _dispatcher) = inline_engine(builder);
         let store = Reader(Arc::new(Mutex::new(Store {
@@ -179,7 +181,18 @@ fn both(value: &'static str) -> [Change; 2] {
 
 #[test]
 fn follows_a_restart_without_start_revision() {
-    let mut app = Mirrored::new(Builder::new(), 100);
+    for builder in [Builder::new(), Builder::new().epoch(1)] {
+        follows_a_store_that_counts_ahead(builder);
+    }
+}
+
+#[test]
+fn start_revision_alone_trusts_no_read() {
+    follows_a_store_that_counts_ahead(Builder::new().start_revision(10));
+}
+
+fn follows_a_store_that_counts_ahead(builder: Builder) {
+    let mut app = Mirrored::new(builder, 100);
     let mut events = app.mirror.watch_state(Selector::all()).unwrap();
     let mut state = View::default();
     for key in ["a", "b", "c"] {
@@ -191,6 +204,25 @@ fn follows_a_restart_without_start_revision() {
         app.store().assert_is(&state);
     }
     assert_eq!(app.store().reads, 1);
+}
+
+#[test]
+fn read_during_the_first_chunk_keeps_its_revision() {
+    let node = Builder::new().epoch(1);
+    let single_store = Builder::new().continues(Lineage::default());
+    for builder in [node, single_store] {
+        let mut app = Mirrored::new(builder.start_revision(10), 10);
+        let chunk = [(11, both("1")), (12, both("2")), (13, both("3"))];
+        for (_, changes) in &chunk {
+            app.store().commit(changes);
+            app.store().unpublished = None;
+        }
+        app.settle();
+        assert_eq!(app.mirror.view().unwrap().bookmark().revision, 13);
+        app.store().publisher.publish_transactions(chunk).unwrap();
+        app.assert_follows();
+        assert_eq!(app.store().reads, 1);
+    }
 }
 
 #[test]
