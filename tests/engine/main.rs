@@ -9,6 +9,7 @@ mod cases;
 mod checker;
 mod closes;
 mod commit;
+mod commit_random;
 mod committer;
 mod corpus;
 mod decoded;
@@ -44,6 +45,7 @@ mod orderings;
 mod own_store;
 mod progress;
 mod promises;
+mod raft_guide;
 #[cfg(feature = "sources")]
 mod receivers;
 mod repeated_lags;
