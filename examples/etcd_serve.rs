@@ -66,8 +66,10 @@ impl Store for Shared {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let address = std::env::args().nth(1).ok_or("usage: etcd_serve ADDRESS")?;
-    let revision = clock_revision()?; // A store on disk passes its last commit instead.
-    let (publisher, hub) = Builder::new().start_revision(revision).spawn()?;
+    let start = clock_revision()?; // A store on disk passes its last commit instead.
+    let (mut publisher, hub) = Builder::new().start_revision(start).spawn()?;
+    // The start revision counts as compacted, so a watch that began there could not resume.
+    let revision = publisher.publish_transaction([])?;
     let map = Map {
         revision,
         ..Map::default()

@@ -226,6 +226,14 @@ impl Hub {
         self.engine.pipeline().config.has_start_revision
     }
 
+    /// The builder's [`start_revision`](crate::Builder::start_revision), unless the revisions are sparse.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn dense_start_revision(&self) -> Option<Revision> {
+        let config = &self.engine.pipeline().config;
+        (!config.sparse_revisions).then_some(config.start_revision)
+    }
+
     /// Like [`revision`](Self::revision), but counts a running [`Publisher::commit`](crate::Publisher::commit). Unless
     /// the engine ends first, that revision will be published or reported as lost.
     #[doc(hidden)]

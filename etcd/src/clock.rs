@@ -1,20 +1,34 @@
 //! The clock as a revision that no client has seen.
 
+use std::collections::VecDeque;
 use std::io;
 use std::time::{Duration, UNIX_EPOCH};
 
-use kvwatch::Revision;
+use kvwatch::{Hub, Revision};
+use parking_lot::Mutex;
 
-/// Revisions in this unit have 14 digits until 2071. Lua's JSON library, which APISIX uses, rounds longer numbers.
-const UNIT: Duration = Duration::from_micros(32);
 /// The start of 2027. A clock that is earlier than this code was never set.
 const EARLIEST: Duration = Duration::from_secs(1_798_761_600);
 
-/// Returns a start revision for a store that keeps none: the time since 1970, in units of 32 µs.
+/// The latest results of [`clock_revision`], newest first. The size of a revision does not show where it comes from,
+/// because a store may keep timestamps, or continue revisions that once began at the clock.
+static ISSUED: Mutex<VecDeque<Revision>> = Mutex::new(VecDeque::new());
+/// Bounds [`ISSUED`] in a program that takes the revision of each commit from the clock.
+const MAX_ISSUED: usize = 4096;
+
+/// Returns a start revision for a store that keeps none: the time since 1970, in microseconds.
 ///
 /// Each start is then above all revisions of the previous run. Watches from that run end as compacted, and their clients
-/// read their keys again. This holds if the clock does not go back, and if the hub publishes **fewer than 31,250 revisions
-/// per second**, on average between two starts. Otherwise revisions repeat, and clients miss changes.
+/// read their keys again. This holds if the hub publishes fewer than a million revisions per second, on average between
+/// two starts.
+///
+/// A client can also come from a run with higher revisions: from a copy of the program that has started later, or
+/// from before the clock was set back. [`Etcd::for_hub`](crate::Etcd::for_hub) and
+/// [`Etcd::for_mirror`](crate::Etcd::for_mirror) end its watch as compacted too, because it starts beyond the hub's next
+/// revision. They recognize the hub by its start revision, so pass the result unchanged, and leave `sparse_revisions` off.
+/// **They cannot detect a client whose revision this run has also used.**
+///
+/// The revisions have 16 digits. JavaScript reads them exactly, but Lua's JSON library rounds them.
 ///
 /// ```
 /// let (_publisher, hub) = kvwatch::Builder::new().start_revision(kvwatch_etcd::clock_revision()?).spawn()?;
@@ -25,7 +39,18 @@ const EARLIEST: Duration = Duration::from_secs(1_798_761_600);
 /// # Errors
 /// If the clock is before 2027, as on a machine that has not synchronized it yet.
 pub fn clock_revision() -> io::Result<Revision> {
-    revision_at(UNIX_EPOCH.elapsed().unwrap_or_default())
+    let revision = revision_at(UNIX_EPOCH.elapsed().unwrap_or_default())?;
+    let mut issued = ISSUED.lock();
+    issued.truncate(MAX_ISSUED - 1);
+    issued.push_front(revision);
+    Ok(revision)
+}
+
+/// Returns the hub's start revision, if that is a result of [`clock_revision`] from which the hub counts its commits.
+/// No other process then has the same revisions. Sparse revisions may be timestamps, which all processes share.
+pub(crate) fn clock_start(hub: &Hub) -> Option<Revision> {
+    hub.dense_start_revision()
+        .filter(|start| ISSUED.lock().contains(start))
 }
 
 fn revision_at(since_1970: Duration) -> io::Result<Revision> {
@@ -34,7 +59,7 @@ fn revision_at(since_1970: Duration) -> io::Result<Revision> {
             "the clock is before 2027, so clients may have seen its revisions: set the clock",
         ));
     }
-    Ok((since_1970.as_micros() / UNIT.as_micros()) as Revision)
+    Ok(since_1970.as_micros() as Revision)
 }
 
 #[cfg(test)]
@@ -48,19 +73,19 @@ mod tests {
 
     #[test]
     fn refuses_a_clock_that_was_never_set() {
-        for time in [year(1970), year(2000), EARLIEST - UNIT] {
+        for time in [year(1970), year(2000), EARLIEST - Duration::from_micros(1)] {
             let error = revision_at(time).unwrap_err();
             assert!(error.to_string().contains("set the clock"), "{error}");
         }
     }
 
     #[test]
-    fn has_14_digits_until_2071() {
-        for time in [EARLIEST, year(2071)] {
+    fn counts_microseconds_that_javascript_reads_exactly() {
+        for time in [EARLIEST, year(2250)] {
             let revision = revision_at(time).unwrap();
-            assert_eq!(revision.to_string().len(), 14);
+            assert!(revision < 1 << 53);
             let next_second = revision_at(time + Duration::from_secs(1)).unwrap();
-            assert_eq!(next_second - revision, 31_250);
+            assert_eq!(next_second - revision, 1_000_000);
         }
     }
 }

@@ -33,7 +33,8 @@ const HEALTH_KEY: &str = "health";
 ///
 /// The hub's builder must have got a [`start_revision`](kvwatch::Builder::start_revision): the store's last commit, or
 /// [the clock](crate::clock_revision). Otherwise [`Etcd::serve`] fails, and the services refuse watches. While the hub is at
-/// revision 0, new watches wait for its first revision.
+/// revision 0, new watches wait for its first revision. If the hub has started at the clock, `for_hub` and `for_mirror` end
+/// a watch as compacted if it starts beyond the next revision.
 pub struct HubStore<T = Raw> {
     state: Kept<Mirror<T>>,
 }

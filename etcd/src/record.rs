@@ -97,7 +97,8 @@ fn without_mark(mut numbers: [i64; 4]) -> [i64; 4] {
 }
 
 /// Converts the event of a store that publishes records to etcd's event, for `Store::event`. The last 32 bytes of each
-/// value become its numbers, so a store of other values needs [`plain_event`].
+/// value become its numbers, so a store of other values needs [`plain_event`]. The watch service fails a watch if
+/// those bytes give a `mod_revision` that is more than 1 above the event's revision.
 ///
 /// ```
 /// use kvwatch::{Builder, Change};

@@ -65,7 +65,7 @@ use crate::wire::mvccpb::Event;
 /// # }
 /// # impl WriteTransaction for Map {
 /// #     fn put(&mut self, kv: KeyValue, _: Option<KeyValue>) -> Result<(), StoreError> {
-/// #         self.changes.push(Change::put(kv.key.clone(), record::encode(&kv)));
+/// #         self.changes.push(Change::put(kv.key.clone(), kv.value.clone()));
 /// #         self.keys.insert(kv.key.clone(), kv);
 /// #         Ok(())
 /// #     }
@@ -97,7 +97,8 @@ use crate::wire::mvccpb::Event;
 ///     }
 ///
 ///     fn event(&self, event: EventRef<'_>) -> Event {
-///         record::event(event)
+///         // `Map` publishes plain values. If a store publishes `record::encode(&kv)`, call `record::event`.
+///         record::plain_event(event)
 ///     }
 /// }
 /// # #[tokio::main(flavor = "current_thread")]
@@ -138,9 +139,12 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// May be called for each event and each watch that receives the event, so it should not read the store.
     ///
-    /// Call [`record::event`](crate::record::event) here if the store publishes [records](crate::record), and
-    /// [`record::plain_event`](crate::record::plain_event) if it publishes plain values. A store with a form of its own
-    /// decodes it:
+    /// If `mod_revision` is more than 1 above the event's revision, the watch fails instead of sending the event. That
+    /// catches most plain values that were read as records.
+    ///
+    /// Call [`record::plain_event`](crate::record::plain_event) here if the store publishes plain values. Watches then
+    /// get no `create_revision`, `version` and lease. To send those too, publish [records](crate::record), and call
+    /// [`record::event`](crate::record::event). A store with a form of its own decodes it:
     ///
     /// ```
     /// use bytes::Bytes;

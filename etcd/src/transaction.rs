@@ -174,7 +174,7 @@ pub trait ReadTransaction {
 /// # use kvwatch_etcd::{KeyRange, ReadTransaction, Visitor};
 /// use kvwatch::Change;
 /// use kvwatch_etcd::wire::{etcdserverpb::PutRequest, mvccpb::KeyValue};
-/// use kvwatch_etcd::{Operation, StoreError, WriteTransaction, record};
+/// use kvwatch_etcd::{Operation, StoreError, WriteTransaction};
 ///
 /// /// A map, and the changes to publish once they are committed.
 /// #[derive(Default)]
@@ -195,7 +195,7 @@ pub trait ReadTransaction {
 ///
 /// impl WriteTransaction for Map {
 ///     fn put(&mut self, kv: KeyValue, _: Option<KeyValue>) -> Result<(), StoreError> {
-///         self.changes.push(Change::put(kv.key.clone(), record::encode(&kv)));
+///         self.changes.push(Change::put(kv.key.clone(), kv.value.clone()));
 ///         self.keys.insert(kv.key.clone(), kv);
 ///         Ok(())
 ///     }

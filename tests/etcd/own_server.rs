@@ -21,7 +21,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-struct WithWrites;
+pub(crate) struct WithWrites;
 
 impl Store for WithWrites {
     async fn read(&self, _: Query) -> Result<Answer, StoreError> {
@@ -38,7 +38,7 @@ impl Store for WithWrites {
 }
 
 /// Serves until `stop` completes.
-async fn serve(
+pub(crate) async fn serve(
     etcd: EtcdBuilder<impl Store>,
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> (Client, JoinHandle<io::Result<usize>>) {
@@ -66,14 +66,14 @@ async fn assert_starts_over(etcd: EtcdBuilder<impl Store>) {
     }
 }
 
-fn sink(builder: Builder) -> Sink {
+pub(crate) fn sink(builder: Builder) -> Sink {
     let read = |request: SnapshotRequest| io::Result::Ok(Snapshot::at(request.at_least()));
     let mut sink = Sink::new(builder.spawn().unwrap().0).reader(read);
     sink.live();
     sink
 }
 
-fn for_source(source: &Source) -> EtcdBuilder<HubStore> {
+pub(crate) fn for_source(source: &Source) -> EtcdBuilder<HubStore> {
     Etcd::for_source(source.mirror(source.keys()).unwrap().0)
 }
 

@@ -60,8 +60,9 @@ impl Host for ProxyHost {
         Some(&self.shared.followed)
     }
 
-    fn encode_event(&self, event: EventRef<'_>, bytes: &mut Vec<u8>) {
+    fn encode_event(&self, event: EventRef<'_>, bytes: &mut Vec<u8>) -> Result<(), &'static str> {
         record::encode_event(event, bytes);
+        Ok(())
     }
 
     fn authorize(&self, token: &Token, request: &WatchCreateRequest) -> Admission {

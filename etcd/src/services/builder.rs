@@ -17,6 +17,7 @@ use super::node::Node;
 use super::stop::Stop;
 use super::users::{LoginSettings, SignedTokens, User, Users};
 use super::watch::WatchServer;
+use crate::clock::clock_start;
 use crate::identity::Identity;
 use crate::limits::Limits;
 use crate::store::Store;
@@ -259,7 +260,10 @@ impl<S: Store> EtcdBuilder<S> {
     pub fn build(self) -> Etcd<S> {
         let users = Users::new(Arc::clone(&self.store), self.users, self.logins);
         let node = Node::new(self.identity);
-        let history = History::new(self.hub, Arc::clone(&node));
+        let mut history = History::new(self.hub, Arc::clone(&node));
+        // A store of the user's own may share its revisions with other nodes. A source's watches use
+        // the histories of `Followed`, which have no such start.
+        history.clock_start = clock_start(&history.hub).filter(|_| self.serves != Serves::Writes);
         Etcd {
             followed: (self.source).map(|source| Followed::new(source, move || Arc::clone(&node))),
             store: self.store,

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use kvwatch::{Hub, Watcher};
+use kvwatch::{Hub, Revision, Watcher};
 
 use super::claims::Claims;
 use super::event_cache::EventCache;
@@ -21,6 +21,8 @@ pub(crate) struct History {
     pub(crate) hub: Hub,
     pub(crate) node: Arc<Node>,
     pub(crate) event_cache: Arc<EventCache>,
+    /// The hub's start revision, if it is from the clock, and the server knows that no other one has these revisions.
+    pub(crate) clock_start: Option<Revision>,
 }
 
 impl History {
@@ -29,6 +31,7 @@ impl History {
             hub,
             node,
             event_cache: Arc::default(),
+            clock_start: None,
         }
     }
 

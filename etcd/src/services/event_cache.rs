@@ -16,7 +16,7 @@ use bytes::Bytes;
 use kvwatch::{Batch, EventRef, Filter, Revision};
 use parking_lot::Mutex;
 
-use super::large_events::{LargeEvents, blocks};
+use super::large_events::{Encode, LargeEvents, blocks};
 use super::response_part::Part;
 use crate::keys::KeyRange;
 
@@ -150,14 +150,14 @@ impl Drop for CacheHandle {
 
 impl CacheHandle {
     /// Calls `take` with each event of this part of the batch, encoded: by another watch, or else by
-    /// `encode`, which appends one event to a buffer.
+    /// `encode`. An event that `encode` refuses is not shared, so every watch fails at it.
     pub(crate) fn encoded(
         &self,
         batch: &Batch<'_>,
         part: Part,
-        encode: impl Fn(EventRef<'_>, &mut Vec<u8>),
+        encode: Encode<'_>,
         mut take: impl FnMut(Revision, EncodedEvent<'_>),
-    ) {
+    ) -> Result<(), &'static str> {
         let mut events = batch.iter().take(part.events);
         if let Some(block_bytes) = part.block_bytes {
             return self.encoded_in_blocks(events, block_bytes, encode, take);
@@ -180,13 +180,13 @@ impl CacheHandle {
             }
         }
         if next.is_none() {
-            return;
+            return Ok(());
         }
         let mut bytes = Vec::new();
         let mut ends = Vec::new();
         while let Some(event) = next {
             let start = bytes.len();
-            encode(event, &mut bytes);
+            encode(event, &mut bytes)?;
             ends.push((event.revision(), bytes.len()));
             take(event.revision(), EncodedEvent::Small(&bytes[start..]));
             next = events.next();
@@ -194,27 +194,29 @@ impl CacheHandle {
         if shared {
             log.lock().append(self.state.number, &ends, &bytes);
         }
+        Ok(())
     }
 
     fn encoded_in_blocks<'a>(
         &self,
         events: impl Iterator<Item = EventRef<'a>> + Clone,
         block_bytes: usize,
-        encode: impl Fn(EventRef<'_>, &mut Vec<u8>),
+        encode: Encode<'_>,
         mut take: impl FnMut(Revision, EncodedEvent<'_>),
-    ) {
+    ) -> Result<(), &'static str> {
         let mut bytes = Vec::new();
         for block in blocks(events, block_bytes) {
             let revision = block.revision();
             if block.is_worth_sharing() {
-                let shared = self.cache.large.get(block, &encode);
+                let shared = self.cache.large.get(block, encode)?;
                 take(revision, EncodedEvent::Large(shared));
             } else {
                 bytes.clear();
-                block.encode(&encode, &mut bytes);
+                block.encode(encode, &mut bytes)?;
                 take(revision, EncodedEvent::Small(&bytes));
             }
         }
+        Ok(())
     }
 }
 
@@ -333,10 +335,14 @@ mod tests {
                 events: 1,
                 block_bytes: None,
             };
-            let encode = |_: EventRef<'_>, bytes: &mut Vec<u8>| bytes.extend_from_slice(encoded);
-            handle.encoded(&batch, whole, encode, |_, event| {
+            let encode: Encode<'_> = &|_, bytes| {
+                bytes.extend_from_slice(encoded);
+                Ok(())
+            };
+            let taken = handle.encoded(&batch, whole, encode, |_, event| {
                 assert!(matches!(event, EncodedEvent::Small(bytes) if bytes == encoded));
             });
+            taken.unwrap();
         }
     }
 
@@ -370,8 +376,9 @@ mod tests {
                 (watcher, cache.join(class("a")), Vec::new())
             })
             .collect();
-        let encode = |event: EventRef<'_>, bytes: &mut Vec<u8>| {
+        let encode: Encode<'_> = &|event, bytes| {
             bytes.extend_from_slice(event.value().unwrap());
+            Ok(())
         };
         type Seen = Vec<(Revision, Vec<u8>)>;
         let read = |(watcher, handle, seen): &mut (Watcher, CacheHandle, Seen)| {
@@ -381,10 +388,11 @@ mod tests {
                     events: batch.len(),
                     block_bytes: None,
                 };
-                handle.encoded(&batch, whole, encode, |revision, event| match event {
+                let taken = handle.encoded(&batch, whole, encode, |revision, event| match event {
                     EncodedEvent::Small(bytes) => seen.push((revision, bytes.to_vec())),
                     EncodedEvent::Large(bytes) => seen.push((revision, bytes.to_vec())),
                 });
+                taken.unwrap();
             }
         };
         let mut all = Vec::new();

@@ -18,6 +18,9 @@ use rapidhash::v3::rapidhash_v3;
 /// Bytes of keys and values from which on an event is large. Below it a copy costs less.
 const LARGE: usize = 16 * 1024;
 
+/// Appends one event to a buffer. The error is the reason with which the event's watches fail.
+pub(crate) type Encode<'a> = &'a dyn Fn(EventRef<'_>, &mut Vec<u8>) -> Result<(), &'static str>;
+
 /// A smaller block is copied.
 const MIN_SHARED: usize = 1024;
 
@@ -154,9 +157,9 @@ impl<'a, I: Iterator<Item = EventRef<'a>>> Block<'a, I> {
         self.sums.bytes >= MIN_SHARED
     }
 
-    pub(crate) fn encode(self, encode: impl Fn(EventRef<'_>, &mut Vec<u8>), bytes: &mut Vec<u8>) {
-        let events = self.events.take(self.sums.events);
-        events.for_each(|event| encode(event, bytes));
+    pub(crate) fn encode(self, encode: Encode<'_>, out: &mut Vec<u8>) -> Result<(), &'static str> {
+        let mut events = self.events.take(self.sums.events);
+        events.try_for_each(|event| encode(event, out))
     }
 }
 
@@ -165,28 +168,28 @@ impl LargeEvents {
     pub(crate) fn get<'a>(
         self: &Arc<Self>,
         block: Block<'a, impl Iterator<Item = EventRef<'a>>>,
-        encode: impl Fn(EventRef<'_>, &mut Vec<u8>),
-    ) -> Bytes {
+        encode: Encode<'_>,
+    ) -> Result<Bytes, &'static str> {
         let id = BlockId {
             revision: block.revision(),
             keys: [block.first, block.last].map(|event| event.key().to_vec().into()),
             sums: block.sums,
         };
         let held = self.encoded.lock().get(&id).and_then(Weak::upgrade);
-        let encoded = held.unwrap_or_else(|| {
-            let mut bytes = Vec::with_capacity(id.sums.bytes);
-            block.encode(encode, &mut bytes);
-            bytes.shrink_to_fit();
-            let encoded = Arc::new(Encoded {
-                id: id.clone(),
-                bytes,
-                home: Arc::clone(self),
-            });
-            // Another stream may have encoded it meanwhile. Then two copies are held for a while.
-            self.encoded.lock().insert(id, Arc::downgrade(&encoded));
-            encoded
+        if let Some(encoded) = held {
+            return Ok(Bytes::from_owner(Shared(encoded)));
+        }
+        let mut bytes = Vec::with_capacity(id.sums.bytes);
+        block.encode(encode, &mut bytes)?;
+        bytes.shrink_to_fit();
+        let encoded = Arc::new(Encoded {
+            id: id.clone(),
+            bytes,
+            home: Arc::clone(self),
         });
-        Bytes::from_owner(Shared(encoded))
+        // Another stream may have encoded it meanwhile. Then two copies are held for a while.
+        self.encoded.lock().insert(id, Arc::downgrade(&encoded));
+        Ok(Bytes::from_owner(Shared(encoded)))
     }
 }
 
@@ -234,10 +237,12 @@ mod tests {
         let encoded = std::cell::Cell::new(0);
         let get = |event: EventRef<'_>| {
             let block = blocks(iter::once(event), LARGE).next().unwrap();
-            events.get(block, |event, bytes| {
+            let got = events.get(block, &|event, bytes| {
                 encoded.set(encoded.get() + 1);
                 bytes.extend_from_slice(event.value().unwrap());
-            })
+                Ok(())
+            });
+            got.unwrap()
         };
         let held = [get(event.as_ref()), get(event.as_ref())];
         assert_eq!(held[0].as_ptr(), held[1].as_ptr());
@@ -272,9 +277,12 @@ mod tests {
             let options = WatchOptions::new().start_revision(1).filter(filter);
             let mut watcher = hub.watch_with(keys, options).unwrap();
             let batch = watcher.recv_batch().unwrap();
-            let encode =
-                |event: EventRef<'_>, bytes: &mut Vec<u8>| bytes.extend(event.key().iter());
-            let own = Vec::from_iter(blocks(batch.iter(), 4096).map(|it| events.get(it, encode)));
+            let encode: Encode<'_> = &|event, bytes| {
+                bytes.extend(event.key().iter());
+                Ok(())
+            };
+            let own = blocks(batch.iter(), 4096).map(|block| events.get(block, encode).unwrap());
+            let own = Vec::from_iter(own);
             assert!(
                 own.concat()
                     .iter()

@@ -7,6 +7,7 @@
 //!   stream       WatchStream: requests in, responses out
 //!     requests     what its client requests
 //!     host         what it needs of the server behind it
+//!       converted    the check of a store's events
 //!     single       one watch: where its events come from
 //!       receive      the events of one response
 //!       options      what its create request asks for
@@ -18,6 +19,7 @@
 
 mod body;
 mod chunks;
+mod converted;
 mod host;
 mod options;
 mod progress;

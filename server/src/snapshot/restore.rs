@@ -32,6 +32,10 @@ use crate::store::tables::{
 const BEHIND_SNAPSHOT: &str = "the snapshot's revision is ahead of the clock. Either the clock is wrong, or an earlier \
     restore has raised the revision, for which the changelog gives a value of N. Set the clock";
 
+/// The unit of a restored revision, which then has 14 digits until 2071. Lua's JSON library, which APISIX uses, rounds
+/// longer numbers.
+const MICROS_PER_REVISION: u64 = 32;
+
 /// How to restore a snapshot.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Options {
@@ -66,7 +70,8 @@ pub(crate) fn restore(
     let logins = contents.logins().map_err(of_snapshot)?.warning();
     progress.begin("reading the snapshot", Some(input.length));
     let last = contents.last_revision().map_err(of_snapshot)?;
-    let revision = next_revision(last.max(FIRST), options.bump_revision, clock_revision())?;
+    let clock = clock_revision().map(|micros| micros / MICROS_PER_REVISION);
+    let revision = next_revision(last.max(FIRST), options.bump_revision, clock)?;
     progress.begin("restoring the keys", Some(input.length));
     let filled = fill(file, &contents, revision, options, progress);
     let keys = filled.map_err(|error| match error.downcast::<FromSnapshot>() {

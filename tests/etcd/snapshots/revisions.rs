@@ -3,9 +3,9 @@
 use std::io::Read;
 use std::path::PathBuf;
 use std::process::Stdio;
+use std::time::UNIX_EPOCH;
 
 use kvwatch::Selector;
-use kvwatch_etcd::clock_revision;
 use kvwatch_etcd::wire::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use kvwatch_etcd::wire::etcdserverpb::{
     Compare, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, TxnRequest, WatchCreateRequest,
@@ -26,8 +26,9 @@ fn save(address: &str, directory: &TempDir) -> PathBuf {
     snapshot
 }
 
+/// The time since 1970, in units of 32 µs.
 fn clock() -> i64 {
-    clock_revision().unwrap().cast_signed()
+    (UNIX_EPOCH.elapsed().unwrap().as_micros() / 32) as i64
 }
 
 /// Returns a server's revision, and its compacted revision.

@@ -25,8 +25,8 @@ pub(crate) trait Host: Clone + Send + Sync + Unpin + 'static {
     /// The history that new watches are about.
     fn history(&self) -> History;
 
-    /// Appends an event as etcd's [`Event`].
-    fn encode_event(&self, event: EventRef<'_>, bytes: &mut Vec<u8>);
+    /// Appends an event as etcd's [`Event`]. An error is the reason with which the watch fails.
+    fn encode_event(&self, event: EventRef<'_>, bytes: &mut Vec<u8>) -> Result<(), &'static str>;
 
     /// Whether the watch may be created: whether the caller may watch the keys, as the request names them.
     fn authorize(&self, token: &Token, request: &WatchCreateRequest) -> Admission;

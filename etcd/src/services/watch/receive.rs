@@ -18,7 +18,7 @@ pub(crate) enum WatchPoll {
     Compacted(Revision),
     /// The hub no longer has the events from `first` on. It has those from `oldest` on.
     Behind { first: Revision, oldest: Revision },
-    /// Events that the watch missed could not be read, for this reason.
+    /// The watch's next events could not be read or encoded, for this reason.
     Failed(String),
     /// The hub has ended, because its history was replaced.
     Replaced,
@@ -73,12 +73,15 @@ pub(super) fn receive<H: Host>(
     let max_bytes = host.bounds().limits.message_bytes;
     let part = Part::of(&batch, max_bytes);
     let mut fragments = Fragments::new(settings.id, options.fragment, max_bytes, part.events);
-    settings.cache.encoded(
+    let encoded = settings.cache.encoded(
         &batch,
         part,
-        |event, bytes| frame_event(bytes, |bytes| host.encode_event(event, bytes)),
+        &|event, bytes| frame_event(bytes, |bytes| host.encode_event(event, bytes)),
         |revision, event| fragments.add(revision, event),
     );
+    if let Err(reason) = encoded {
+        return Poll::Ready(WatchPoll::Failed(reason.to_owned()));
+    }
     match part.end {
         Some(end) => batch.put_back_from(end),
         None => drop(batch),

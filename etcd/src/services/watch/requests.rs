@@ -227,7 +227,7 @@ impl<H: Host> WatchStream<H> {
         &self,
         request: &WatchCreateRequest,
         keys: &KeyRange,
-        options: WatchOptions,
+        mut options: WatchOptions,
         is_compacted: bool,
     ) -> Result<(Feed, Revision), WatchError> {
         let hub = &self.history.hub;
@@ -238,6 +238,14 @@ impl<H: Host> WatchStream<H> {
         };
         if (self.host.followed()).is_some_and(|it| it.is_of_replaced_history(requested)) {
             return Err(refused);
+        }
+        if self.history.clock_start.is_some() && requested > now + 1 {
+            // The client has its revision from another run, and would miss every change up to that revision.
+            return Err(refused);
+        }
+        if self.history.clock_start == Some(requested) {
+            // A watch that began before the first publish resumes here. No commit has this revision.
+            options = options.start_revision(requested + 1);
         }
         let watched = if is_compacted {
             Err(refused)

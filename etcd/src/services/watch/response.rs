@@ -45,10 +45,10 @@ impl WatchStreamResponse {
 }
 
 /// Appends one event, which `encode` appends to the buffer, with the key and length of the field
-/// [`EVENTS`] in front.
-pub(crate) fn frame_event(bytes: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
+/// [`EVENTS`] in front. Returns the result of `encode`.
+pub(crate) fn frame_event<T>(bytes: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>) -> T) -> T {
     let start = bytes.len();
-    encode(bytes);
+    let encoded = encode(bytes);
     let end = bytes.len();
     let length = end - start;
     encoding::encode_key(EVENTS, WireType::LengthDelimited, bytes);
@@ -57,6 +57,7 @@ pub(crate) fn frame_event(bytes: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)
     // before it is encoded.
     let frame = bytes.len() - end;
     bytes[start..].rotate_right(frame);
+    encoded
 }
 
 /// Collects the events of one response. If they have more than `max_bytes`, and the client accepts

@@ -18,6 +18,7 @@ use tonic::{Request, Status, Streaming};
 use tonic_prost::ProstDecoder;
 
 use super::body::WatchBody;
+use super::converted::check_converted;
 use super::host::{self, Admission, Host, Verdict};
 use super::stream::WatchStream;
 use crate::error::RequestError;
@@ -110,8 +111,10 @@ impl<S: Store> Host for Etcd<S> {
             .then(|| Box::pin(self.stop.fired()) as _)
     }
 
-    fn encode_event(&self, event: EventRef<'_>, bytes: &mut Vec<u8>) {
+    fn encode_event(&self, event: EventRef<'_>, bytes: &mut Vec<u8>) -> Result<(), &'static str> {
+        let start = bytes.len();
         self.store.encode_event(event, bytes);
+        check_converted(event, &bytes[start..])
     }
 
     fn authorize(&self, token: &Token, request: &WatchCreateRequest) -> Admission {

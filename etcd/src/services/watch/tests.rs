@@ -57,8 +57,9 @@ impl Host for TestHost {
         self.history.borrow().0.clone()
     }
 
-    fn encode_event(&self, event: EventRef<'_>, bytes: &mut Vec<u8>) {
+    fn encode_event(&self, event: EventRef<'_>, bytes: &mut Vec<u8>) -> Result<(), &'static str> {
         bytes.extend_from_slice(event.value().unwrap_or_default());
+        Ok(())
     }
 
     fn authorize(&self, _: &Token, _: &WatchCreateRequest) -> Admission {
