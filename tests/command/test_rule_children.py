@@ -156,6 +156,10 @@ class ChildrenTest(BothDatabases, tracker.Sqlite):
         served = [self.rows("issues", BOB, EVE) + self.rows("comments", None) for _ in self.serve_each_edit(*lines)]
         self.assertEqual(served, [["2", "", "1"], ["1", "1", "1"], ["12", "1", "1"]])
 
+    def test_an_edit_keeps_the_ignored_columns(self):
+        lines = [*ME, OWN, f"{TODOS} if any project_id"]
+        self.assertEqual(self.refusals(lines)[0][0].added, ["grant issues.owner=me.id if any project_id"])
+
     def test_a_parent_may_be_a_membership_too(self):
         self.commit(insert("notes", id=1, org="acme"))
         for _ in self.serve_each_edit(*ME, OWN, TODOS, "grant notes.org=accounts.org"):
@@ -187,6 +191,20 @@ class ChildrenTest(BothDatabases, tracker.Sqlite):
         kept = [line for line in lines if f"--{line}" not in edit.removed]
         self.server = self.serve(self.source, *as_flags(kept), *shlex.split(" ".join(edit.added)), *self.keys())
         self.assertEqual(self.rows("comments", ANN, EVE), ["12", "1"])
+
+
+class PublicChildrenTest(Edits, tracker.ReadOnly):
+    """Without triggers, a parent needs no primary key."""
+
+    def test_children_of_any_column_need_a_set(self):
+        for nth, (key, column) in enumerate([(", PRIMARY KEY(id)", "slug"), (", PRIMARY KEY(id, at)", "id"), ("", "slug")]):
+            boards = f"boards{nth}"
+            self.commit(f"CREATE TABLE {boards}(id integer, at integer, slug integer, is_open integer, tag text{key})")
+            self.commit(f"INSERT INTO {boards} VALUES(1, 1, 1, 1, ''), (2, 2, 2, 0, '')")
+            lines = [f"key {boards}=", f"public {boards} if is_open=1", f"public issues.owner={boards}.{column}"]
+            self.assertEqual(self.refusals(lines), [])
+            served = [self.rows("issues", None) + self.rows(boards, None) for _ in self.serve_each_edit(*lines, f"public {boards}")]
+            self.assertEqual(served, [["1", "12"], ["12", "12"], ["12", "12"]])
 
 
 class AliasTest(Edits, tracker.Sqlite):

@@ -1,4 +1,4 @@
-"""Columns of sets and ids without their tenant do not start. Each has a way to mean it, and correct rules that look alike still start."""
+"""Columns of sets and parts of keys do not start. Each has a way to mean it, and correct rules that look alike still start."""
 
 import re
 
@@ -76,18 +76,49 @@ class Tenants(Leaks):
         self.serve_as_meant(*seen, replacing="grant boards.id=seen.id")
         self.assertEqual(self.rows("boards", ANN), ["boards/1,1", "boards/2,1"])
 
-    def test_a_uuid_without_its_tenant_starts(self):
-        self.commit(
-            "CREATE TABLE boards(tenant integer, id uuid, owner integer, tag text, PRIMARY KEY(tenant, id))",
-            "CREATE TABLE cards(id integer PRIMARY KEY, tenant integer, board uuid, tag text, FOREIGN KEY(tenant, board) REFERENCES boards)",
-        )
-        self.install("clock", "boards", "cards")
-        for lines in [
-            [*BOARDS, "grant cards.board=boards.id"],
-            ["grant cards.board=token.board"],
-            ["grant cards.id=token.sub", "grant boards.id=cards.board"],
+    def test_names_and_types_exempt_nothing(self):
+        for nth, (name, kind) in enumerate([("board_id", "integer"), ("slug", "text"), ("username", "text"), ("id", "uuid")]):
+            boards, cards = f"boards{nth}", f"cards{nth}"
+            self.commit(
+                f"CREATE TABLE {boards}(tenant integer, {name} {kind}, owner integer, tag text, PRIMARY KEY(tenant, {name}))",
+                f"CREATE TABLE {cards}(id integer PRIMARY KEY, tenant integer, board {kind}, tag text, FOREIGN KEY(tenant, board) REFERENCES {boards})",
+            )
+            self.install("clock", boards, cards)
+            for lines in [
+                [f"grant {boards}.owner=token.sub", f"grant {cards}.board={boards}.{name}"],
+                [f"grant {cards}.board=token.sub"],
+                [f"grant {cards}.board=token.preferred_username"],
+                [f"grant {cards}.id=token.sub", f"grant {boards}.{name}={cards}.board"],
+            ]:
+                self.assertIn("part of the foreign key (tenant, board)", self.explain(lines, status=1))
+
+    def test_the_edit_keeps_rows_without_a_tenant(self):
+        self.create_tenants()
+        self.commit("INSERT INTO cards VALUES(3, NULL, 1, '')", insert("comments", id=1, issue_id=3))
+        self.install("comments")
+        self.serve_as_meant(*BOARDS, "grant comments.issue_id=cards.id", replacing="grant cards.board=boards.id")
+        self.assertEqual(self.rows("cards", ANN) + self.rows("comments", ANN), ["cards/1,1", "cards/1,2", "cards/1,3", "comments/3,1"])
+
+    def test_a_set_needs_a_key_of_any_name(self):
+        # A migration appends the tenant, so it may come last in the table.
+        self.commit("CREATE TABLE pages(slug text, owner integer, tag text, tenant integer, PRIMARY KEY(tenant, slug))")
+        self.commit("INSERT INTO pages VALUES('a', 7, '', 1), ('a', 8, '', 2)")
+        self.install("clock", "pages", "comments")
+        child = ["key comments=", "grant comments.issue_id=seen.tenant and comments.tag=seen.slug"]
+        for keyword, rules in [
+            ("grant", ["grant seen.owner=token.sub"]),
+            ("grant", ["grant seen.owner=token.sub and seen.tenant=token.org"]),
+            ("grant", ["grant seen.tenant=token.org", *child]),
+            ("public", ["public seen if owner=7"]),
         ]:
-            self.explain(lines)
+            seen, rule = ["set seen=pages", "key pages=", *rules], f"{keyword} pages.slug=seen.slug"
+            remedy = re.search("compare `(.*?)`", self.refused(*seen, rule))[1]
+            self.serve_rules(*seen, f"{keyword} {remedy}")
+            self.assertEqual(self.rows("pages", ANN, org=1), ["pages/1,a"])
+            self.server.terminate()
+            self.serve_as_meant(*seen, replacing=rule)
+            self.assertEqual(self.rows("pages", ANN, org=1), ["pages/1,a", "pages/2,a"])
+            self.server.terminate()
 
     def test_a_new_foreign_key_keeps_the_server_running(self):
         self.create_tenants(key="")
@@ -127,11 +158,57 @@ class SqliteTenantTest(Tenants, tracker.Sqlite):
         self.explain([*BOARDS, "key cards=", "grant cards.board=boards.id and cards.tenant=token.org"])
         self.explain([*BOARDS, "grant cards.board=boards.id", "where cards.tenant=1", "where boards.tenant=1"])
 
-    def test_ids_that_are_unique_everywhere_start(self):
-        for name, kind, unique in [("subjects", "text", ""), ("numbers", "integer", "UNIQUE")]:
-            self.commit(f"CREATE TABLE {name}(tenant text, id {kind} {unique}, PRIMARY KEY(tenant, id))")
-            self.commit(f"CREATE TABLE of_{name}(id integer PRIMARY KEY, tenant text, owner {kind}, FOREIGN KEY(tenant, owner) REFERENCES {name})")
+    def test_columns_that_are_unique_everywhere_start(self):
+        for name, column in [("subjects", "slug text"), ("numbers", "id integer")]:
+            self.commit(f"CREATE TABLE {name}(tenant text, {column} UNIQUE, PRIMARY KEY(tenant, {column.split()[0]}))")
+            self.commit(f"CREATE TABLE of_{name}(id integer PRIMARY KEY, tenant text, owner, FOREIGN KEY(tenant, owner) REFERENCES {name})")
             self.explain([f"grant of_{name}.owner=token.sub"])
+
+    def test_a_tenant_may_come_last(self):
+        self.commit(
+            "CREATE TABLE boards(id integer, tenant integer, PRIMARY KEY(id, tenant))",
+            "CREATE TABLE lists(list_id integer PRIMARY KEY, tenant integer, UNIQUE(list_id, tenant))",
+            """CREATE TABLE cards(id integer PRIMARY KEY, board integer, list integer, tenant integer,
+                FOREIGN KEY(board, tenant) REFERENCES boards, FOREIGN KEY(list, tenant) REFERENCES lists(list_id, tenant))""",
+        )
+        self.explain(["grant cards.tenant=token.org", "set seen=boards", "grant seen.id=token.board", "grant boards.tenant=seen.tenant"])
+        self.refused("grant cards.board=token.board")
+
+    def test_a_key_of_the_membership_counts(self):
+        self.create_tenants()
+        self.commit("CREATE TABLE pins(id integer PRIMARY KEY, org integer, board integer, tag text)", "INSERT INTO pins VALUES(1, NULL, 1, '')")
+        self.install("pins")
+        mine = ["grant cards.id=token.sub", "key pins="]
+        self.explain([*mine, "grant pins.board=cards.board and pins.org=cards.tenant"])
+        self.explain([*mine, "grant pins.id=cards.board"])
+        self.serve_as_meant(*mine, replacing="grant pins.board=cards.board")
+        self.assertEqual(self.rows("pins", "1"), ["pins/1"])
+
+    def test_one_edit_covers_all_keys(self):
+        self.commit(
+            "CREATE TABLE boards(region text, tenant integer, slug text, PRIMARY KEY(region, tenant, slug))",
+            "CREATE TABLE seats(team text, name text, PRIMARY KEY(team, name))",
+            """CREATE TABLE cards(id integer PRIMARY KEY, region text, tenant integer, board text, "teamId" text, owner text, tag text,
+                FOREIGN KEY(region, tenant, board) REFERENCES boards, FOREIGN KEY("teamId", owner) REFERENCES seats)""",
+            insert("cards", id=1, board="a", owner=ANN),
+        )
+        # The rows lack the ignored columns.
+        self.kvwatch("install", self.source, "--table=cards", "--columns=id,board,owner,tag")
+        rule = "grant cards.board=token.board and cards.owner=token.sub"
+        self.assertIn(f"`{rule} if any region and any tenant and any teamId`", self.refused("key cards=", rule))
+        self.refused("key cards=", f"{rule} if any tenant")
+        self.serve_as_meant("key cards=", replacing=rule)
+        self.assertEqual(self.rows("cards", ANN, board="a"), ["cards/1"])
+
+    def test_teammates_start_in_either_order(self):
+        for table, key in [("seats", "user_id, project_id"), ("places", "project_id, user_id")]:
+            self.commit(f"CREATE TABLE {table}({key}, PRIMARY KEY({key}))")
+            mine = [f"set mine={table}", "grant mine.user_id=token.sub", "grant issues.project_id=mine.project_id"]
+            self.explain([*mine, f"grant {table}.project_id=mine.project_id", f"grant people.id={table}.user_id"])
+
+    def test_a_referenced_tenant_needs_no_other_column(self):
+        self.commit("CREATE TABLE staff(tenant integer REFERENCES projects, name text, auth text, PRIMARY KEY(tenant, name))")
+        self.explain(["set me=staff", "grant me.auth=token.sub", "grant staff.tenant=me.tenant"])
 
 
 class PostgresTenantTest(Tenants, tracker.Postgres):

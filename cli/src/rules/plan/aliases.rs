@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use super::edit::{Edit, with_conditions};
+use super::edit::{Edit, rewrite};
 use super::error::Leak;
 use super::tables::Planner;
 use crate::args;
@@ -79,14 +79,15 @@ impl Planner<'_> {
     ) -> Edit<'e> {
         let mut edit = Edit::new(self);
         flags.iter().for_each(|flag| edit.remove(&flag.label));
-        let tests = Vec::from_iter(flags.iter().map(|flag| flag.on_column()));
         for (nth, table) in self.policy.tables.iter().enumerate() {
             if table.rules.is_empty() || self.spell(self.base_of(nth)) != original {
                 continue;
             }
             if !has_alternatives {
                 for rule in self.flags_for(nth) {
-                    edit.replace(&rule.label, with_conditions(rule, &tests));
+                    let mut tested = (*rule).clone();
+                    tested.columns.extend(flags.iter().copied().cloned());
+                    edit.replace(&rule.label, rewrite(&tested, &rule.table, None));
                 }
                 continue;
             }
@@ -97,9 +98,9 @@ impl Planner<'_> {
                 set = self.free_name("kept", nth);
                 edit.move_rules(table.rules.clone(), nth, &set, |_| None);
             }
-            tests
-                .iter()
-                .for_each(|test| edit.add(format!("where {set}.{test}")));
+            for flag in flags {
+                edit.add(format!("where {set}.{}", flag.on_column()));
+            }
         }
         edit
     }

@@ -1,8 +1,9 @@
 //! The rule that keeps children private: once a table has a second rule or a set, its children compare with a set.
 //!
-//! A *child* compares with the whole primary key of a table or alias, and follows all rules of that parent. With
-//! `grant todos.user_id=users.id`, a `grant users` that is added for a list of names would hand out all todos. Nothing
-//! tells that mistake from comments that should follow each rule of their issue, so the author must say which it is.
+//! A *child* follows all rules of its parent, whether it compares the parent's primary key or, as a `public` rule may,
+//! any other column. With `grant todos.user_id=users.id`, a `grant users` that is added for a list of names would hand
+//! out all todos. Nothing tells that mistake from comments that should follow each rule of their issue, so the author
+//! must say which it is.
 //!
 //! A refusal offers several edits for each parent, and any combination must start. Each line therefore belongs to the
 //! edits of one parent. If a child is a refused parent too, its own edits rewrite its rules, and they cannot know which
@@ -35,7 +36,6 @@ impl<'a> Children<'a> {
         let mut by_parent = BTreeMap::<usize, Vec<usize>>::new();
         for (id, rule) in planner.policy.rules.iter().enumerate() {
             if let Some(parent) = rule.parent()
-                && planner.identifies_row(parent)
                 && !tables[parent.table].is_set
             {
                 by_parent.entry(parent.table).or_default().push(id);

@@ -65,8 +65,13 @@ impl<'a> Edit<'a> {
         let mut keywords = BTreeSet::new();
         for id in ids {
             let rule = planner.flags[id];
-            keywords.insert(rule.keyword());
             self.replace(&rule.label, rewrite(rule, set, source(id).as_deref()));
+            if planner.key(nth).next().is_some() {
+                keywords.insert(rule.keyword());
+            } else {
+                // Without a primary key, the table cannot follow the set, so it keeps a copy of the rule.
+                self.add(rewrite(rule, name, source(id).as_deref()));
+            }
         }
         if !table.is_set && !planner.has_key_flag(nth) {
             // The table's only rule has implied this key.
@@ -146,20 +151,10 @@ pub(super) fn rewrite(rule: &RuleFlag, table: &str, source: Option<&str>) -> Str
     let mut conditions = Vec::from_iter(rule.columns.iter().map(Condition::on_column));
     conditions.extend(rule.claims.iter().map(Condition::on_claim));
     conditions.extend(rule.roles.iter().cloned());
+    conditions.extend(rule.any.iter().map(|name| format!("any {name}")));
     let line = format!("{} {head}", rule.keyword());
     if conditions.is_empty() {
         return line;
     }
     format!("{line} if {}", conditions.join(" and "))
-}
-
-/// The line of a rule with further conditions.
-pub(super) fn with_conditions(rule: &RuleFlag, conditions: &[String]) -> String {
-    let is_first = rule.columns.is_empty() && rule.claims.is_empty() && rule.roles.is_empty();
-    let word = if is_first { "if" } else { "and" };
-    format!(
-        "{} {word} {}",
-        rewrite(rule, &rule.table, None),
-        conditions.join(" and ")
-    )
 }

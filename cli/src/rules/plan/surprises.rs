@@ -44,10 +44,7 @@ impl Planner<'_> {
             findings.leaks.extend(children.leaks());
         }
         let rules = self.policy.rules.iter().zip(&self.flags);
-        let partial_keys = rules.filter_map(|(rule, flag)| {
-            self.id_of_own_table(rule, flag)
-                .or_else(|| self.id_without_tenant(rule, flag))
-        });
+        let partial_keys = rules.filter_map(|(rule, flag)| self.partial_key(rule, flag));
         findings.leaks.extend(partial_keys);
         for flag in &self.keys.columns {
             self.check_columns_of_set(flag, &mut findings);
