@@ -587,9 +587,6 @@ function endpointOf(url) {
   if (!endpoint || !/^https?:$/.test(endpoint.protocol) || endpoint.username || endpoint.password) {
     throw new TypeError("the URL must start with http:// or https://, and have no login: use the option `token`");
   }
-  if (endpoint.search) {
-    warn("the URL's query is ignored: select keys with the options key, prefix or range");
-  }
   endpoint.pathname = endpoint.pathname.replace(/\/?$/, "/v1/watch");
   return endpoint;
 }
@@ -604,12 +601,16 @@ function parseUrl(url) {
 }
 
 /**
- * Refuses the options that would be ignored, because the watch would then have all rows, or those of a visitor.
+ * Refuses a query or an option that would be ignored, because the watch would then have all rows, or those of a visitor.
  * @param {Options} options
  * @param {string[]} known
+ * @param {string | URL} [url]
  */
-function checkOptions(options, known) {
+function checkOptions(options, known, url = "") {
   const refusal = (/** @type {string} */ mistake) => new TypeError(`${mistake}. The options are ${known.join(", ")}`);
+  if (parseUrl(url)?.search && parseUrl(url)?.href.split("#")[0] !== globalThis.location?.href.split("#")[0]) {
+    throw refusal("the URL has a query, which would be ignored: remove it, and pass options instead");
+  }
   for (const [name, value] of Object.entries(options).filter(([, value]) => value !== undefined)) {
     if (!known.includes(name)) {
       throw refusal(`the option "${name}" is unknown`);
@@ -2955,7 +2956,7 @@ class Session {
    */
   constructor(url, options, resume) {
     this.endpoint = endpointOf(url);
-    checkOptions(options, WATCH_OPTIONS);
+    checkOptions(options, WATCH_OPTIONS, url);
     this.options = options;
     this.resume = resume;
     this.selections = resume?.selections ?? new Selections(options);
@@ -3485,7 +3486,7 @@ class LiveMap extends ChangeTarget {
    */
   constructor(url, { typed = false, parse = typed ? parseRow : (value) => /** @type {T} */ (value), ...options } = {}) {
     super();
-    checkOptions(options, MAP_OPTIONS);
+    checkOptions(options, MAP_OPTIONS, url);
     this.#content = new Content(parse, typed);
     this.#selections = new Selections(options, () => this.#tables?.publish());
     this.#selections.fallback.addEventListener("change", () => this.#publishStatus(this.status));

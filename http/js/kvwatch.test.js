@@ -97,8 +97,8 @@ test("errors and warnings repeat no secret", async (t) => {
   const host = new URL(url).host;
   const onStatus = (_, error) => assert.ifError(error);
   const isSilent = (error) => !inspect(error, { depth: 9 }).includes("s3cret");
-  const served = Array.from({ length: 4 }, () => `${url}/s3cret?password=s3cret`);
-  for (const secret of [...served, `${host}/s3cret`, `u:s3cret@${host}`, `http://u:s3cret@${host}`, "http://u:s3cret@"]) {
+  const served = Array.from({ length: 4 }, () => `${url}/s3cret`);
+  for (const secret of [...served, `${url}?password=s3cret`, `${host}/s3cret`, `u:s3cret@${host}`, `http://u:s3cret@${host}`, "http://u:s3cret@"]) {
     await assert.rejects(take(1, watch(secret, { onStatus })), isSilent);
   }
   await assert.rejects(take(1, watch(url, { token: "s3cret\nline", onStatus })), isSilent);
@@ -107,20 +107,19 @@ test("errors and warnings repeat no secret", async (t) => {
 
 test("warns about input that selects nothing, and continues", async (t) => {
   const warn = t.mock.method(console, "warn", () => {});
-  const warnings = async (path, options) => {
+  const warnings = async (options) => {
     const { url } = await serve(t, stay(hello() + state(1)));
-    const map = new LiveMap(url + path, options);
+    const map = new LiveMap(url, options);
     await map.ready;
     map.close();
     const text = warn.mock.calls.map((call) => call.arguments).join("\n");
     warn.mock.resetCalls();
     return text;
   };
-  assert.match(await warnings("", { table: "t", where: { id: undefined } }), /"id".*undefined/);
-  assert.match(await warnings("?prefix=a", {}), /query.*prefix/);
-  assert.match(await warnings("", { range: ["a", "b"] }), /from/);
-  assert.match(await warnings("", { prefix: 7 }), /string/);
-  assert.equal(await warnings("", { prefix: "a", key: [Uint8Array.of(1)], range: { from: "" }, parse: String }), "");
+  assert.match(await warnings({ table: "t", where: { id: undefined } }), /"id".*undefined/);
+  assert.match(await warnings({ range: ["a", "b"] }), /from/);
+  assert.match(await warnings({ prefix: 7 }), /string/);
+  assert.equal(await warnings({ prefix: "a", key: [Uint8Array.of(1)], range: { from: "" }, parse: String }), "");
 });
 
 test("refuses unknown options and empty selectors", async (t) => {
@@ -137,6 +136,25 @@ test("refuses unknown options and empty selectors", async (t) => {
   }
   assert.throws(() => new LiveMap(url, { after: "e-1" }).close(), /"after".*token.*typed/);
   assert.deepEqual([requests.length, map.status], [1, "live"]);
+});
+
+test("refuses a query in the URL", async (t) => {
+  const { url, requests } = await serve(t, stay(hello() + state(1)), stay(hello() + state(1)));
+  const mistake = { name: "TypeError", message: /query.*key, prefix, range, table, where/ };
+  for (const withQuery of [`${url}?prefix=a`, new URL(`${url}/feed?user_id=7`)]) {
+    assert.throws(() => new LiveMap(withQuery).close(), mistake);
+    await assert.rejects(take(1, watch(withQuery)), mistake);
+  }
+  assert.equal(requests.length, 0);
+  // The page's own address is no attempt to select rows.
+  globalThis.location = new URL(`${url}/?code=1#top`);
+  t.after(() => delete globalThis.location);
+  assert.throws(() => new LiveMap("/feed?code=1").close(), mistake);
+  for (const own of ["", globalThis.location.href]) {
+    const map = new LiveMap(own);
+    t.after(() => map.close());
+    await map.ready;
+  }
 });
 
 test("refuses where without a table", async (t) => {

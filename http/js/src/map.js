@@ -102,7 +102,7 @@ export class LiveMap extends ChangeTarget {
    */
   constructor(url, { typed = false, parse = typed ? parseRow : (value) => /** @type {T} */ (value), ...options } = {}) {
     super();
-    checkOptions(options, MAP_OPTIONS);
+    checkOptions(options, MAP_OPTIONS, url);
     this.#content = new Content(parse, typed);
     this.#selections = new Selections(options, () => this.#tables?.publish());
     this.#selections.fallback.addEventListener("change", () => this.#publishStatus(this.status));

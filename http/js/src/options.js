@@ -21,9 +21,6 @@ export function endpointOf(url) {
   if (!endpoint || !/^https?:$/.test(endpoint.protocol) || endpoint.username || endpoint.password) {
     throw new TypeError("the URL must start with http:// or https://, and have no login: use the option `token`");
   }
-  if (endpoint.search) {
-    warn("the URL's query is ignored: select keys with the options key, prefix or range");
-  }
   endpoint.pathname = endpoint.pathname.replace(/\/?$/, "/v1/watch");
   return endpoint;
 }
@@ -38,12 +35,17 @@ function parseUrl(url) {
 }
 
 /**
- * Refuses the options that would be ignored, because the watch would then have all rows, or those of a visitor.
+ * Refuses a query or an option that would be ignored, because the watch would then have all rows, or those of a visitor.
  * @param {Options} options
  * @param {string[]} known
+ * @param {string | URL} [url]
  */
-export function checkOptions(options, known) {
+export function checkOptions(options, known, url = "") {
   const refusal = (/** @type {string} */ mistake) => new TypeError(`${mistake}. The options are ${known.join(", ")}`);
+  // The page's own address may have any query, such as the code of a login.
+  if (parseUrl(url)?.search && parseUrl(url)?.href.split("#")[0] !== globalThis.location?.href.split("#")[0]) {
+    throw refusal("the URL has a query, which would be ignored: remove it, and pass options instead");
+  }
   for (const [name, value] of Object.entries(options).filter(([, value]) => value !== undefined)) {
     if (!known.includes(name)) {
       throw refusal(`the option "${name}" is unknown`);

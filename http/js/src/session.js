@@ -51,7 +51,7 @@ export class Session {
    */
   constructor(url, options, resume) {
     this.endpoint = endpointOf(url);
-    checkOptions(options, WATCH_OPTIONS);
+    checkOptions(options, WATCH_OPTIONS, url);
     this.options = options;
     this.resume = resume;
     this.selections = resume?.selections ?? new Selections(options);
