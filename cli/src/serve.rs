@@ -10,6 +10,7 @@ mod jwt;
 mod page;
 mod rows;
 mod same_origin;
+mod search;
 mod seen;
 mod token;
 mod users;

@@ -18,10 +18,6 @@ const OVERDUE = 5000;
 const LATE = 10_000;
 // The wait for the next letter of a prefix.
 const TYPING = 200;
-// The most tables in the hint for a search without a table.
-const SUGGESTIONS = 3;
-// The most keys in the hint for a search that may mean text.
-const SPELLINGS = 6;
 
 const table = new Table();
 const prefix = /** @type {HTMLInputElement} */ (element("prefix"));
@@ -113,31 +109,11 @@ function count() {
   element("count").textContent = `${shown} ${table.size === 1 ? "key" : "keys"}`;
   const lacksTable = hasRows && shownPrefix !== "" && !tables.some((start) => start.startsWith(shownPrefix) || shownPrefix.startsWith(start));
   if (table.size === 0 && lacksTable) {
-    hint("The search matches the start of a key, which is table/key.", ...suggest(tables.slice(0, SUGGESTIONS).map((start) => start + shownPrefix)));
-  } else if (table.size === 0 && hasRows && spellings(shownPrefix).length > 0) {
-    hint("If the key is text: text that looks like a number has quotes, a comma in text is %2C, and % is %25.", ...suggest(spellings(shownPrefix)));
+    const links = tables.flatMap((start, nth) => [nth === 0 ? " Try " : " or ", link(start + shownPrefix)]);
+    hint("The search matches the start of a key, which is table/key.", ...links);
   } else {
     hint();
   }
-}
-
-/** @param {string[]} prefixes */
-const suggest = (prefixes) => prefixes.flatMap((start, nth) => [nth === 0 ? " Try " : " or ", link(start)]);
-
-/**
- * Returns the keys that a search may mean if its columns are text. The page does not know their types.
- * @param {string} search
- */
-function spellings(search) {
-  const start = search.slice(0, search.indexOf("/") + 1);
-  const columns = search.slice(start.length).split(",");
-  /** @param {string} text */
-  const spell = (text) => (/^(-?(0|[1-9]\d*)(\.\d+)?|NULL)$/.test(text) ? `'${text}'` : text.replace(/%(?!2[5C])/g, "%25").replaceAll(",", "%2C"));
-  // A text may have the rest of the search, or be one column among numbers. Or all columns are texts.
-  const withRest = columns.map((_, nth) => [...columns.slice(0, nth), spell(columns.slice(nth).join())]);
-  const withOne = columns.map((_, nth) => columns.map((column, place) => (place === nth ? spell(column) : column)));
-  const meanings = [...withRest, ...withOne, columns.map(spell)];
-  return [...new Set(meanings.map((meaning) => start + meaning.join()))].filter((key) => start && key !== search).slice(0, SPELLINGS);
 }
 
 /** @param {string[]} prefixes */
@@ -266,7 +242,7 @@ function showPrefix() {
   element("count").textContent = "not loaded yet";
   hint();
   markTable();
-  keepOnly(shownPrefix);
+  keepOnly(shownPrefix, hasRows);
   reload();
 }
 

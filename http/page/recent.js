@@ -47,10 +47,12 @@ export function remember(changes) {
 /**
  * Forgets the changes of keys without this prefix.
  * @param {string} prefix
+ * @param {boolean} hasRows A search among rows may leave out the quotes and escapes of a key.
  */
-export function keepOnly(prefix) {
+export function keepOnly(prefix, hasRows) {
   // Keys have a character for each byte.
   const bytes = String.fromCharCode(...new TextEncoder().encode(prefix));
-  latest = latest.filter(({ change: [key] }) => key.startsWith(bytes));
+  const plain = (/** @type {string} */ key) => key.replaceAll("'", "").replaceAll("%2C", ",").replaceAll("%25", "%");
+  latest = latest.filter(({ change: [key] }) => key.startsWith(bytes) || (hasRows && plain(key).startsWith(bytes)));
   remember([]);
 }

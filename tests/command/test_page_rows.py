@@ -1,6 +1,7 @@
 """What the live page of `kvwatch serve` says about rows and outages. PICTURES=DIRECTORY saves screenshots."""
 
 import signal
+from urllib.parse import unquote
 
 import httpx
 import test_page
@@ -268,24 +269,59 @@ class RowsTest(test_page.BrowserTest, CommandTest):
         self.sql("DELETE FROM items WHERE id BETWEEN 60000 AND 99999")
         self.wait(lambda: self.text("count") == "the first 50,000 of 80,000")
 
-    def test_a_search_for_text_gets_its_spelling(self):
-        self.set("7", "seven")
-        self.set("Doe, J.", "comma")
-        self.open()
-        for search, key in [("settings/7", "settings/'7'"), ("settings/Doe, J.", "settings/Doe%2C J.")]:
-            field = self.browser.find_element(By.ID, "prefix")
-            field.clear()
-            field.send_keys(search)
-            self.wait(lambda key=key: f"Try {key}" in self.text("hint"))
-            self.browser.find_element(By.LINK_TEXT, key).click()
-            self.wait(lambda key=key: self.texts(KEYS) == [key])
-            self.assertEqual(self.text("hint"), "")
+    def search(self, text, *keys):
+        field = self.browser.find_element(By.ID, "prefix")
+        field.clear()
+        field.send_keys(text)
+        self.wait(lambda: unquote(self.browser.current_url).endswith(f"#{text}") and self.text("count").startswith(f"{len(keys)} key"))
+        self.wait(lambda: self.texts(KEYS) == list(keys))
 
-    def test_the_spellings_include_mixed_keys(self):
+    def test_a_search_finds_quoted_and_plain_keys(self):
+        for key in ["1001", "1001-XL", "1002"]:
+            self.set(key, "shirt")
         self.open()
-        for search, key in [("items/1,2", "items/1,'2'"), ("items/1,x,y", "items/1,x%2Cy")]:
-            self.browser.get(f"http://{self.link.address}/#{search}")
-            self.wait(lambda key=key: key in self.texts("#hint a"))
+        self.search("settings/1001", "settings/'1001'", "settings/1001-XL")
+        self.assertEqual([self.text("count"), self.text("hint")], ["2 keys", ""])
+        for key in ["1003", "10010", "1001-S"]:
+            self.set(key, "new")
+        self.wait(lambda: self.texts(KEYS) == ["settings/'1001'", "settings/'10010'", "settings/1001-S", "settings/1001-XL"])
+        self.search("settings/10010", "settings/'10010'")
+        self.wait(lambda: self.texts("#recent time + div") == ["settings/'10010'"])
+
+    def test_a_search_finds_the_start_of_quoted_keys(self):
+        for key in ["10115", "10117", "10243"]:
+            self.set(key, "Berlin")
+        self.open()
+        self.search("settings/101", "settings/'10115'", "settings/'10117'")
+        self.search("settings/'102", "settings/'10243'")
+
+    def test_a_search_finds_text_as_it_was_written(self):
+        keys = {"1e16": "'1e16'", "inf": "'inf'", "NULL": "'NULL'", "Doe, J.": "Doe%2C J.", "5% off": "5%25 off"}
+        for text in keys:
+            self.set(text, "text")
+        self.open()
+        for text, key in keys.items():
+            self.search(f"settings/{text}", f"settings/{key}")
+
+    def test_a_search_covers_each_column(self):
+        self.sql("CREATE TABLE stock(shop, sku, PRIMARY KEY(shop, sku))")
+        self.sql("INSERT INTO stock VALUES(1, 2), (1, '2'), ('1', '25'), (1, 3), (12, 2)")
+        self.open("--table", "stock")
+        self.search("stock/1,2", "stock/'1','25'", "stock/1,'2'", "stock/1,2")
+        self.sql("INSERT INTO stock VALUES('1', 4), ('1', 20)")
+        self.wait(lambda: self.texts(KEYS) == ["stock/'1','25'", "stock/'1',20", "stock/1,'2'", "stock/1,2"])
+
+    def test_the_hint_leads_to_each_table(self):
+        tables = [f"table{number}" for number in range(6)]
+        for table in tables:
+            self.sql(f"CREATE TABLE {table}(id INTEGER PRIMARY KEY)")
+        self.sql("INSERT INTO table5 VALUES(77)")
+        self.open(*[f"--table={table}" for table in tables])
+        self.search("77")
+        self.assertEqual(self.texts("#hint a"), [f"{table}/77" for table in ["items", "settings", *tables]])
+        self.pictures("tables")
+        self.browser.find_element(By.LINK_TEXT, "table5/77").click()
+        self.wait(lambda: self.texts(KEYS) == ["table5/77"])
 
     def test_a_search_without_a_table_gets_a_hint(self):
         self.sql("INSERT INTO items(id) VALUES(12345)")

@@ -12,6 +12,7 @@ use kvwatch_http::page::{KEYS, Keys, Part, Refusal, Row, Store};
 use kvwatch_rows::encoding::table_prefix;
 
 use super::access::Access;
+use super::search;
 use crate::rules::table_name;
 use crate::source::{Handle, Origin};
 
@@ -55,13 +56,25 @@ impl Store for Served {
         Ok(())
     }
 
-    async fn begin(&self, prefix: &Bytes) -> Result<Keys<Self::Cursor>, Refusal> {
+    fn prefixes(&self, search: &Bytes) -> Vec<Bytes> {
+        if self.handle.origin().has_rows {
+            return search::prefixes(search);
+        }
+        vec![search.clone()]
+    }
+
+    fn finds(&self, search: &[u8], key: &[u8]) -> bool {
+        key.starts_with(search) || (self.handle.origin().has_rows && search::finds(search, key))
+    }
+
+    async fn begin(&self, search: &Bytes) -> Result<Keys<Self::Cursor>, Refusal> {
         let origin = self.handle.origin();
         let view = current_state(&origin).await?;
+        let prefixes = self.prefixes(search);
+        let keys = prefixes.iter().flat_map(|prefix| view.prefix(prefix));
         // The mirror also lists the rows of each group.
-        let mut keys = view
-            .prefix(prefix)
-            .filter(|(key, _)| origin.selector.matches(key));
+        let mut keys =
+            keys.filter(|(key, _)| origin.selector.matches(key) && self.finds(search, key));
         let first = keys.by_ref().take(KEYS + 1).filter_map(|(key, value)| {
             Some((key.clone(), value.clone(), view.entry(key)?.revision()))
         });

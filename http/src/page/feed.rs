@@ -24,7 +24,9 @@ use std::time::Duration;
 use axum::response::sse::Event;
 use bytes::Bytes;
 use flume::Sender;
-use kvwatch::{Batch, Bookmark, Hub, RecvError, Selector, WatchError, WatchOptions, Watcher};
+use kvwatch::{
+    Batch, Bookmark, EventRef, Hub, RecvError, Selector, WatchError, WatchOptions, Watcher,
+};
 use serde::Serialize;
 use tokio::time::{Instant, sleep_until};
 
@@ -92,7 +94,8 @@ impl<S: Store> Feed<'_, S> {
 
     async fn send_all(&self, mut last: Option<Bookmark>) -> Result<Infallible, End> {
         let (hub, mut reports) = (self.store.hub(), self.monitor.reports());
-        let wanted = Selector::prefix(&self.prefix);
+        let prefixes = self.store.prefixes(&self.prefix);
+        let wanted = Selector::any(prefixes.iter().map(Selector::prefix));
         // The hub of a relay refuses keys that it does not follow.
         let watched = match hub.followed_keys() {
             followed if followed.covers(&wanted) => &wanted,
@@ -219,7 +222,8 @@ impl<S: Store> Feed<'_, S> {
 
     /// Sends the newest state of each changed key in parts, and returns the last part.
     async fn send_parts(&self, batch: &Batch<'_>) -> Result<Vec<Row>, End> {
-        let events = batch.iter().filter(|it| it.key().starts_with(&self.prefix));
+        let is_found = |event: &EventRef<'_>| self.store.finds(&self.prefix, event.key());
+        let events = batch.iter().filter(is_found);
         let newest: BTreeMap<_, _> = events.map(|event| (event.key(), event)).collect();
         let mut newest = newest.into_values();
         loop {

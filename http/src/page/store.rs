@@ -33,7 +33,17 @@ pub trait Store: Send + Sync + 'static {
     /// Fails once a viewer may no longer read its keys.
     fn check(&self, viewer: &Self::Viewer) -> impl Future<Output = Result<(), Refusal>> + Send;
 
-    /// Begins to read the current keys with this prefix.
+    /// The prefixes of all keys that a search [finds](Self::finds).
+    fn prefixes(&self, search: &Bytes) -> Vec<Bytes> {
+        vec![search.clone()]
+    }
+
+    /// Whether a search finds a key. A store may also accept other spellings of the key's start.
+    fn finds(&self, search: &[u8], key: &[u8]) -> bool {
+        key.starts_with(search)
+    }
+
+    /// Begins to read the current keys that a search for this prefix [finds](Self::finds).
     fn begin(
         &self,
         prefix: &Bytes,
