@@ -191,13 +191,44 @@ class ExampleTest(CommandTest):
         self.start(KVWATCH, *command)
         self.expect_items("Eve")
 
-    def test_a_failed_save_keeps_the_text(self):
+    def test_failed_writes_can_be_sent_again(self):
         self.open_garden()
-        self.app.kill()
-        for action in ["add", "invite", "create", "post"]:
-            field = self.enter(action, "Rake")
-            eventually(lambda field=field: script("return document.querySelector('#error').textContent") and field.get_property("value") == "Rake")
-        self.assertEqual(script("return document.querySelector('.tasks').textContent"), "")
+        script("window.working = fetch; window.fetch = async (url, init) => (init?.method === 'POST' && url.startsWith('/') ? { status: 500 } : working(url, init))")
+        for action, text in [("add", "Dig"), ("add", "Rake"), ("add", "Sow"), ("invite", "Fay"), ("create", "Shed"), ("post", "Rain")]:
+            self.enter(action, text)
+        labels = ["Add task “Dig”", "Add task “Rake”", "Add task “Sow”", "Add member “Fay”", "Create project “Shed”", "Post to users “Rain”"]
+        self.expect_writes(*[f"{label}: not saved (status 500)" for label in labels])
+        self.expect_items("Eve")
+        self.assertTrue(self.asks_before_leaving())
+        script("window.fetch = working")
+        browser().find_element("css selector", "#writes p:nth-child(3) button:last-child").click()
+        for _ in range(5):
+            browser().find_element("css selector", "#writes button").click()
+        self.expect_items("Dig", "Rake", "Eve", "fay", "Eve", "Rain")
+        self.expect_writes()
+
+    def test_every_write_looks_pending(self):
+        self.open_garden()
+        self.enter("add", "Dig")
+        self.enter("invite", "fay")
+        self.expect_items("Dig", "Eve", "fay")
+        self.expect_writes()
+        self.assertFalse(self.asks_before_leaving())
+        self.app.process.send_signal(signal.SIGSTOP)
+        script("for (const button of ['.tasks button', '.team li:last-child button']) document.querySelector(button).click()")
+        for action, text in [("post", "Rain"), ("create", "Shed"), ("invite", "gus")]:
+            self.enter(action, text)
+        self.assertTrue(self.asks_before_leaving())
+        labels = ["Finish “Dig”", "Remove “fay”", "Post to users “Rain”", "Create project “Shed”", "Add member “gus”"]
+        self.expect_writes(*[f"{label}: saving…" for label in labels])
+        self.app.process.send_signal(signal.SIGCONT)
+        self.expect_items("Eve", "gus", "Eve", "Rain")
+        self.expect_writes()
+        self.assertFalse(self.asks_before_leaving())
+
+    def test_each_field_says_what_it_takes(self):
+        self.open_garden()
+        self.assertEqual(script("return [...document.querySelectorAll('input')].map((field) => field.placeholder !== '')"), [True] * 4)
 
     def test_an_unsaved_task_looks_pending(self):
         self.open_garden()
@@ -212,18 +243,30 @@ class ExampleTest(CommandTest):
     def test_the_last_member_cannot_leave(self):
         self.open_garden()
         script("document.querySelector('.team button').click()")
-        eventually(lambda: "the last one" in script("return document.querySelector('#error').textContent"))
+        self.expect_writes("Remove “Eve”: not saved (a project needs a member, and you are the last one)")
         self.enter("add", "Rake")
         self.expect_items("Rake", "Eve")
 
-    def test_an_error_shows_on_a_long_page(self):
+    def test_a_failed_write_shows_on_a_long_page(self):
         self.open_garden()
         script("document.querySelector('main').style.height = '300vh'")
         self.app.kill()
-        self.enter("post", "Rain")
-        eventually(lambda: script("return document.querySelector('#error').textContent"))
-        top, bottom, height, scrolled = script("const { top, bottom } = document.querySelector('#error').getBoundingClientRect(); return [top, bottom, innerHeight, scrollY]")
-        self.assertTrue(scrolled > height and 0 <= top < bottom <= height, (top, bottom, height, scrolled))
+        self.enter("create", "Shed")
+        self.expect_writes("Create project “Shed”: not saved (Failed to fetch)")
+        self.assert_always_in_view("#writes")
+
+    def test_an_outage_shows_on_a_long_page(self):
+        self.open_garden()
+        script("document.querySelector('main').style.height = '300vh'")
+        self.server.kill()
+        eventually(lambda: "unreachable" in script("return document.querySelector('#status').textContent"))
+        self.assert_always_in_view("#status")
+
+    def assert_always_in_view(self, selector):
+        for position in [0, 1, 10]:
+            script("scrollTo(0, arguments[0] * innerHeight)", position)
+            is_on_top = "const [selector, { x, y }] = arguments; return Boolean(document.elementFromPoint(x, y)?.closest(selector))"
+            self.assertTrue(script(is_on_top, selector, center(selector)), position)
 
     def test_the_page_works_at_its_ip_address(self):
         self.open_garden()
@@ -238,7 +281,7 @@ class ExampleTest(CommandTest):
         self.assertEqual(self.post("create", "%20", project, "Shed"), 403)
         self.enter("invite", " bob ")
         self.expect_items("Eve", "bob")
-        self.assertEqual(script("return document.querySelector('#error').textContent"), "")
+        self.expect_writes()
 
     def refuse_writes(self, database):
         project = self.open_garden(database)
@@ -252,8 +295,8 @@ class ExampleTest(CommandTest):
         self.server.kill()
         self.assertEqual(self.post("remove", "eve", project, "eve"), 200)
         self.enter("add", "Rake")
-        shown = "return [document.querySelector('#error').textContent, document.querySelector('.tasks').textContent]"
-        eventually(lambda: script(shown) == ["Not saved: status 403", ""], lambda: script(shown))
+        self.expect_writes("Add task “Rake”: not saved (status 403)")
+        self.assertEqual(script("return document.querySelector('.tasks').textContent"), "")
 
     def post(self, action, user, project, value):
         request = "return (await fetch(args[0], { method: 'POST', body: JSON.stringify(args[1]) })).status"
@@ -267,6 +310,14 @@ class ExampleTest(CommandTest):
     def expect_items(self, *texts):
         shown = "return [...document.querySelectorAll('#status, li span')].map((item) => item.textContent)"
         eventually(lambda: sorted(script(shown)) == sorted(["live", *texts]), lambda: script(shown))
+
+    def expect_writes(self, *texts):
+        shown = "return [...document.querySelectorAll('#writes p')].map(({ children: [label, state] }) => `${label.textContent}: ${state.textContent}`)"
+        eventually(lambda: script(shown) == list(texts), lambda: script(shown))
+
+    def asks_before_leaving(self):
+        """The driver would dismiss the dialog itself, so this sends only its event."""
+        return script("return !dispatchEvent(new Event('beforeunload', { cancelable: true }))")
 
     def open_garden(self, database=None):
         """Opens Eve's page with one project, and returns the project's id."""
@@ -374,7 +425,7 @@ class ExampleTest(CommandTest):
         script("const { fetch } = ann; ann.fetch = async (url, init) => (/^.add/.test(url) ? { status: 500 } : fetch(url, init))")
         submit("ann", "add", "Lost")
         expect(ann="Garden <b>Zoë Ann Bob")
-        self.assertEqual(script("return ann.document.querySelector('#error').textContent"), "Not saved: status 500")
+        self.assertEqual(script("return ann.document.querySelector('#writes strong').textContent"), "not saved (status 500)")
         server.kill()
         script("for (const list of ['.tasks', '.team']) bob.document.querySelector(`${list} button`).click()")
         server = self.start(KVWATCH, *command)
