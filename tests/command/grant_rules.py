@@ -362,7 +362,7 @@ class RuleSet:
 
     def _add_sets_for_children(self) -> None:
         """Once a table has a second rule or a set, its children compare with a set. That set gets the parent's rules."""
-        children = [rule for rule in self.links() if self._inherits(rule) and not self.names[rule.source].is_set]
+        children = [rule for rule in self.links() if (rule.is_public or rule not in self.loose_links()) and not self.names[rule.source].is_set]
         parents = {rule.source for rule in children}
         tables = {name.table for name in self.names.values() if name.is_set or (name.name in parents and len(name.rules) > 1)}
         names = {}

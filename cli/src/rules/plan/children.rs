@@ -35,7 +35,9 @@ impl<'a> Children<'a> {
         let tables = &planner.policy.tables;
         let mut by_parent = BTreeMap::<usize, Vec<usize>>::new();
         for (id, rule) in planner.policy.rules.iter().enumerate() {
+            // Any other parent would become a membership with a second rule, which is refused anyway.
             if let Some(parent) = rule.parent()
+                && (rule.is_public || planner.identifies_row(parent))
                 && !tables[parent.table].is_set
             {
                 by_parent.entry(parent.table).or_default().push(id);
