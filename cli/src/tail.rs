@@ -57,7 +57,7 @@ pub(crate) async fn run(args: Tail, stop: Stop) -> Result<(), Error> {
         match slot {
             Some(source) => slot::print(source, lines, args.once, &stop).await,
             None => {
-                let reader = resumes.then(|| Reader::new(args.once));
+                let reader = resumes.then(Reader::default);
                 let printer = RefCell::new(Printer { lines, reader });
                 follow(&Plan::for_tail(&args), &printer, &keeper, stop).await?;
                 // After a signal, the time limit of `stop` ends this wait.
@@ -83,9 +83,11 @@ pub(crate) async fn run(args: Tail, stop: Stop) -> Result<(), Error> {
 }
 
 impl Printer {
-    fn lines(&mut self) -> Result<&mut Lines<BufWriter<Stdout>>, Error> {
-        self.reader.as_mut().map_or(Ok(()), Reader::expect_lines)?;
-        Ok(&mut self.lines)
+    fn lines(&mut self) -> &mut Lines<BufWriter<Stdout>> {
+        if let Some(reader) = &mut self.reader {
+            reader.expect_lines();
+        }
+        &mut self.lines
     }
 }
 
@@ -99,15 +101,15 @@ impl Output for Printer {
     }
 
     fn reset(&mut self, reason: &str, _: Gap) -> Result<(), Error> {
-        self.lines()?.reset(reason)
+        self.lines().reset(reason)
     }
 
     fn state(&mut self, reason: &str, view: &View, origin: &Origin) -> Result<(), Error> {
-        self.lines()?.state(reason, view, origin.has_rows)
+        self.lines().state(reason, view, origin.has_rows)
     }
 
     fn changes(&mut self, batch: &Batch<'_>, origin: &Origin) -> Result<Intake, Error> {
-        self.lines()?.changes(batch, origin.has_rows)?;
+        self.lines().changes(batch, origin.has_rows)?;
         Ok(Intake::Accepted)
     }
 }

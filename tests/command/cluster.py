@@ -62,30 +62,53 @@ class Cluster:
         if OWNER:
             shutil.chown(self.directory, OWNER)
         if self.primary:
-            self._run("pg_basebackup", "--no-sync", "-R", "--checkpoint=fast", "-D", "data", "-d", self.primary.url())
+            self.run("pg_basebackup", "--no-sync", "-R", "--checkpoint=fast", "-D", "data", "-d", self.primary.url())
         else:
-            self._run("initdb", "--no-sync", "--auth=trust", "-U", "postgres", "-E", "UTF8", "--locale=C", "data")
+            self.run("initdb", "--no-sync", "--auth=trust", "-U", "postgres", "-E", "UTF8", "--locale=C", "data")
         self.port = free_port()
         own = [f"port = {self.port}", "listen_addresses = '127.0.0.1'", "unix_socket_directories = ''", "fsync = off"]
         with (self.data / "postgresql.conf").open("a") as file:
             file.writelines(f"{line}\n" for line in [*own, *self.settings])
         (self.data / "pg_hba.conf").write_text(
-            "host all,replication postgres 127.0.0.1/32 trust\nhost all all 127.0.0.1/32 scram-sha-256\n"
+            "local all postgres trust\nhost all,replication postgres 127.0.0.1/32 trust\nhost all all 127.0.0.1/32 scram-sha-256\n"
         )
 
-    def _run(self, name: str, *arguments: str) -> str:
-        path = Path(self.programs, name) if self.programs else program(name)
-        done = subprocess.run([path, *arguments], cwd=self.directory, user=OWNER, capture_output=True, text=True, check=False)
+    def _program(self, name: str) -> Path:
+        return Path(self.programs, name) if self.programs else Path(shutil.which(program(name)) or name)
+
+    def run(self, name: str, *arguments: str) -> str:
+        done = subprocess.run([self._program(name), *arguments], cwd=self.directory, user=OWNER, capture_output=True, text=True, check=False)
         if done.returncode:
             raise RuntimeError(f"{name} has failed: {done.stderr}{self.log()[-1000:]}")
         return done.stdout
 
     def control(self, *arguments: str) -> None:
         """Runs `pg_ctl`, which waits for the result."""
-        self._run("pg_ctl", "-D", "data", "-l", "log", *arguments)
+        self.run("pg_ctl", "-D", "data", "-l", "log", *arguments)
 
     def start(self) -> None:
         self.control("start")
+
+    def upgrade(self, old: "Cluster") -> None:
+        """Takes over the databases of another cluster with `pg_upgrade`."""
+        checksums = "--enable" if old.sql("SHOW data_checksums") == "on" else "--disable"
+        needs_switch = self.sql("SHOW data_checksums") != old.sql("SHOW data_checksums")
+        old.control("stop")
+        self.control("stop")
+        if needs_switch:
+            self.run("pg_checksums", "--no-sync", checksums, "data")
+        ports = [f"--old-port={old.port}", f"--new-port={self.port}"]
+        self.run("pg_upgrade", "--no-sync", "-U", "postgres", "-b", str(old._program("initdb").parent), "-d", str(old.data), "-D", "data", *ports)
+        self.start()
+
+    def skip_transactions(self) -> None:
+        """Makes all rows more than 2^31 transactions old."""
+        self.sql("VACUUM FREEZE")
+        self.control("stop")
+        # This id begins a segment of `pg_xact`, which the server then creates.
+        first = str(2**31 + 2**20)
+        self.run("pg_resetwal", "-x", first, "-u", first, "data")
+        self.start()
 
     def log(self) -> str:
         file = self.directory / "log"
@@ -96,7 +119,7 @@ class Cluster:
 
     def sql(self, statements: str) -> str:
         """Runs statements in one transaction, and returns their output."""
-        return self._run("psql", "-XAtq", "-d", self.url(), "-c", statements).strip()
+        return self.run("psql", "-XAtq", "-d", self.url(), "-c", statements).strip()
 
     def rows(self, query: str) -> list[dict[str, Any]]:
         return [json.loads(line) for line in self.sql(f"SELECT row_to_json(it) FROM ({query}) it").splitlines()]

@@ -29,7 +29,7 @@ class ColumnsTest(SlotTest):
     def test_drop_and_add_needs_the_old_name(self):
         self.after_insert(f"{DROP_AND_ADD}; INSERT INTO events VALUES(2, 'hidden', 'bob')")
         for columns in ["email", "email:=typo"]:
-            self.assertRegex(self.refusal(f"--columns=events={columns}"), r'\["body"\], which the table no longer has.*`email:=OLD_NAME')
+            self.assertRegex(self.refusal(f"--columns=events={columns}"), r'\["id", "body", "secret"\].*events=id,email:=OLD_NAME')
         self.assertEqual(self.rows('email:=first, Email := "Body"'), [{"id": 1, "email": "ada"}, {"id": 2, "email": "bob"}])
 
     def test_each_table_takes_one_list(self):
@@ -44,9 +44,10 @@ class ColumnsTest(SlotTest):
         self.assertEqual(self.rows("email:="), [{"id": 1}])
 
     def test_old_name_needs_all_rights(self):
-        self.after_insert("ALTER TABLE events DROP secret, ADD email text; GRANT SELECT(email) ON events TO reader")
-        said = self.refusal("--columns=events=email:=secret", url=self.reader)
-        self.assertEqual(("may read all columns" in said, "hidden" in said), (True, False))
+        # The unchanged `secret` is between the two, so `email` certainly is another column than `body`.
+        self.after_insert(f"{DROP_AND_ADD}; GRANT SELECT(email) ON events TO reader")
+        said = self.refusal("--columns=events=email:=body", url=self.reader)
+        self.assertEqual(("may read all columns" in said, "ada" in said), (True, False))
 
     def test_new_columns_pass_beside_a_new_type(self):
         self.after_insert("ALTER TABLE events ALTER secret TYPE varchar(9), ADD twice int GENERATED ALWAYS AS (id) STORED, ADD a text, ADD b text")
@@ -68,7 +69,7 @@ class ColumnsTest(SlotTest):
         self.install(status=1)
         self.after_insert("ALTER TABLE events RENAME secret TO email; ALTER TABLE events RENAME body TO secret")
         self.install()
-        self.assertIn("lacks the chosen column", self.refusal("--columns=events=email"))
+        self.assertIn("email:=OLD_NAME", self.refusal("--columns=events=email"))
 
     def test_running_consumer_stops_at_a_reused_name(self):
         run = self.consume("cat", "--columns=events=body")
@@ -161,7 +162,7 @@ class ColumnsTest(SlotTest):
     def test_replaced_table_proves_nothing(self):
         self.after_insert("DROP TABLE events; CREATE TABLE events(id integer PRIMARY KEY, body text, secret text, email text)")
         self.install(status=1)
-        self.assertIn("lacks the chosen column", self.refusal("--columns=events=email"))
+        self.assertIn("email:=OLD_NAME", self.refusal("--columns=events=email"))
         self.assertEqual(self.rows("email:=body"), [{"id": 1, "email": "ada"}])
 
     def test_granted_column_outlasts_a_rename(self):
@@ -174,25 +175,26 @@ class ColumnsTest(SlotTest):
 
     def test_generated_alias_hides_no_rename(self):
         self.after_insert("ALTER TABLE events RENAME secret TO email; ALTER TABLE events ADD secret text GENERATED ALWAYS AS (email) STORED")
-        self.assertIn("lacks the chosen column", self.refusal("--columns=events=email"))
+        self.assertIn("email:=OLD_NAME", self.refusal("--columns=events=email"))
 
     def test_granted_column_outlasts_a_backfill(self):
         self.after_insert("""ALTER TABLE events ADD next varchar; UPDATE events SET next = body; ALTER TABLE events DROP body;
             ALTER TABLE events RENAME next TO body; GRANT SELECT(body) ON events TO reader""")
-        self.assertRegex(self.refusal(url=self.reader), r'(?s)"body":"ada".*`body:=OLD_NAME`.*"next"')
+        self.assertRegex(self.refusal(url=self.reader), r'(?s)"body":"ada".*"next".*body:=OLD_NAME')
         self.assertEqual(self.rows("body:=next", url=self.reader), [{"id": 1, "body": "ada"}])
 
     def test_dropped_secret_hides_behind_no_granted_name(self):
         self.after_insert("ALTER TABLE events DROP secret; ALTER TABLE events RENAME body TO secret")
         for flags, url in [([], self.reader), (["--columns=events=secret"], self.reader), (["--columns=events=secret"], self.url)]:
             said = self.refusal(*flags, url=url)
-            self.assertIn("`secret:=OLD_NAME`", said)
+            self.assertIn("secret:=OLD_NAME", said)
             self.assertNotIn('"hidden"', said)
         self.assertEqual(self.rows("secret:=body", url=self.reader), [{"id": 1, "secret": "ada"}])
 
-    def test_unrelated_drop_and_add_stop_nothing(self):
+    def test_granted_column_beside_a_drop_stops(self):
         self.after_insert("ALTER TABLE events DROP secret, ADD email text; GRANT SELECT(email) ON events TO reader")
-        self.assertEqual(self.drain(url=self.reader)[0]["row"], {"id": 1, "body": "ada"})
+        self.assertIn("events=id,body,email:=OLD_NAME", self.refusal(url=self.reader))
+        self.assertEqual(self.rows("id,body,email:=", url=self.reader), [{"id": 1, "body": "ada"}])
 
     def test_column_list_outlasts_a_reused_name(self):
         self.execute("ALTER PUBLICATION slot_mail_kvwatch SET TABLE events(id, body)")
@@ -205,16 +207,16 @@ class ColumnsTest(SlotTest):
     def test_chosen_name_shows_no_former_secret(self):
         self.after_insert("ALTER TABLE events RENAME secret TO old; ALTER TABLE events RENAME body TO secret")
         for columns in ["secret", "secret,old"]:
-            self.assertIn("another column may have the name", self.refusal(f"--columns=events={columns}"))
+            self.assertIn("secret:=OLD_NAME", self.refusal(f"--columns=events={columns}"))
         self.assertEqual(self.rows("secret:=body"), [{"id": 1, "secret": "ada"}])
 
     def test_former_name_hides_a_dropped_namesake(self):
         self.after_insert("ALTER TABLE events DROP secret; ALTER TABLE events RENAME body TO secret")
         self.assertEqual(self.rows("secret:=secret,secret:=body"), [{"id": 1, "secret": "ada"}])
 
-    def test_reused_former_name_needs_a_certain_position(self):
+    def test_reused_former_name_passes_in_its_only_place(self):
         self.after_insert("ALTER TABLE events RENAME secret TO old; ALTER TABLE events RENAME body TO secret; ALTER TABLE events ADD body text")
-        self.assertIn("several names", self.refusal("--columns=events=secret:=body"))
+        self.assertEqual(self.rows("secret:=body"), [{"id": 1, "secret": "ada"}])
 
     def test_former_name_passes_no_later_namesake(self):
         self.execute("ALTER TABLE events RENAME body TO email; ALTER TABLE events ADD body text DEFAULT 'hidden'")
@@ -241,34 +243,37 @@ class ColumnsTest(SlotTest):
     def test_undone_migration_needs_the_users_word(self):
         self.execute("ALTER TABLE events RENAME body TO old; ALTER TABLE events ADD body text DEFAULT 'new'")
         self.after_insert("ALTER TABLE events DROP body; ALTER TABLE events RENAME old TO body")
-        self.assertIn("`body:=body`", self.refusal("--columns=events=body"))
+        self.assertIn("body:=OLD_NAME", self.refusal("--columns=events=body"))
         self.assertEqual(self.rows("body:=body"), [{"id": 1, "body": "new"}])
 
     def test_altered_secret_costs_no_granted_value(self):
         self.after_insert("ALTER TABLE events ALTER secret SET NOT NULL, DROP body, ADD body text; GRANT SELECT(body) ON events TO reader")
-        self.assertEqual(self.drain(url=self.reader)[0]["row"], {"id": 1, "body": "ada"})
+        self.assertIn("body:=OLD_NAME", self.refusal(url=self.reader))
+        self.assertEqual(self.rows("body:=body", url=self.reader), [{"id": 1, "body": "ada"}])
 
-    def test_chosen_name_outlasts_its_retired_column(self):
+    def test_retired_last_column_needs_the_users_word(self):
         self.execute("ALTER TABLE events ADD note text DEFAULT 'kept'")
         self.after_insert("ALTER TABLE events RENAME note TO old; ALTER TABLE events ADD note text")
-        self.assertEqual(self.rows("note"), [{"id": 1, "note": "kept"}])
+        self.assertIn("note:=OLD_NAME", self.refusal("--columns=events=note"))
+        self.assertEqual(self.rows("note:=note"), [{"id": 1, "note": "kept"}])
 
-    def test_newly_streamed_neighbour_stops_no_choice(self):
+    def test_newly_streamed_neighbour_needs_the_users_word(self):
         self.execute("ALTER TABLE events ADD twice int GENERATED ALWAYS AS (id) STORED, ADD last text DEFAULT 'z'")
         self.after_insert("ALTER TABLE events ALTER twice DROP EXPRESSION, ALTER last SET NOT NULL")
-        self.assertEqual(self.rows("last"), [{"id": 1, "last": "z"}])
+        self.assertIn("last:=OLD_NAME", self.refusal("--columns=events=last"))
+        self.assertEqual(self.rows("last:=last"), [{"id": 1, "last": "z"}])
 
     def test_empty_successor_replaces_no_value(self):
         self.execute("ALTER TABLE events ADD next text")
         self.after_insert("ALTER TABLE events RENAME body TO old; ALTER TABLE events RENAME next TO body")
-        self.assertIn("`body:=body`", self.refusal("--columns=events=body"))
+        self.assertIn("body:=OLD_NAME", self.refusal("--columns=events=body"))
         self.assertEqual(self.rows("body:=body"), [{"id": 1, "body": "ada"}])
 
     def test_new_column_gets_no_value_of_its_namesake(self):
         # The unchanged `secret` follows `body`, so the position of `body` is certain.
         self.after_insert("ALTER TABLE events RENAME body TO old; ALTER TABLE events ADD body text")
         self.execute("INSERT INTO events(id, body) VALUES(2, 'new')")
-        self.assertIn("must stay hidden, leave the column out", self.refusal("--columns=events=body"))
+        self.assertIn("body:=OLD_NAME", self.refusal("--columns=events=body"))
         self.assertEqual(self.rows("body:="), [{"id": 1}, {"id": 2, "body": "new"}])
 
     def test_own_name_passes_the_namesake(self):
@@ -300,12 +305,14 @@ class ColumnsTest(SlotTest):
     def test_newly_streamed_neighbour_costs_no_granted_value(self):
         self.execute("ALTER TABLE events ADD twice int GENERATED ALWAYS AS (id) STORED, ADD last text DEFAULT 'z'; GRANT SELECT(last) ON events TO reader")
         self.after_insert("ALTER TABLE events ALTER twice DROP EXPRESSION, ALTER last SET NOT NULL")
-        self.assertEqual(self.drain(url=self.reader)[0]["row"], {"id": 1, "body": "ada", "last": "z"})
+        self.assertIn("last:=OLD_NAME", self.refusal(url=self.reader))
+        self.assertEqual(self.rows("body,last:=last", url=self.reader), [{"id": 1, "body": "ada", "last": "z"}])
 
     def test_granted_successors_lose_no_value(self):
         self.after_insert("""ALTER TABLE events DROP id, ADD id bigserial PRIMARY KEY; ALTER TABLE events RENAME body TO old;
             ALTER TABLE events ADD body text; GRANT SELECT(id, body, secret) ON events TO reader""")
-        self.assertEqual(self.drain(url=self.reader)[0]["row"], {"id": 1, "body": "ada", "secret": "hidden"})
+        self.assertIn("old:=OLD_NAME", self.refusal(url=self.reader))
+        self.assertEqual(self.rows("body:=body,secret:=secret", url=self.reader), [{"id": 1, "body": "ada", "secret": "hidden"}])
 
     def test_column_may_return_under_its_name(self):
         self.after_insert("ALTER TABLE events DROP body, ADD body varchar")
@@ -317,7 +324,7 @@ class ColumnsTest(SlotTest):
         self.kvwatch("install", self.url, "--slot=mail", "--columns=events=email")
         self.configure("log_statement", "all")
         run = self.consume("cat", "--columns=events=email")
-        run.says("lacks the chosen column")
+        run.says("email:=OLD_NAME")
         reads = self.cluster.log().count("'reads_all'")
         eventually(lambda: self.cluster.log().count("'reads_all'") > reads + 8)
         self.assertEqual(summary(map(json.loads, run.lines.queue)).count("reset"), 1)

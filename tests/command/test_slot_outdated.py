@@ -236,80 +236,67 @@ class ListTest(OutdatedTest):
     def list_columns(self, *flags, url=None, status=0):
         return self.kvwatch("install", url or self.url, "--slot=mail", *flags, status=status)
 
-    def test_narrower_consumer_delivers_and_fails(self):
+    def assert_stops(self, cause, *flags, url=None):
+        self.assertEqual(self.drain(*flags, url=url, status=1), [])
+        self.assertIn(cause, self.messages)
+
+    def assert_delivers(self, column, *flags, url=None):
+        """The update of that column has waited for this consumer."""
+        self.assertEqual([line["row"][column] for line in self.drain(*flags, url=url)], ["new"])
+        self.probe()
+
+    def test_hiding_consumer_needs_a_list(self):
+        self.execute("UPDATE events SET ssn = 'new' WHERE id = 1")
         for flags, url in [([CHOICE], self.url), ([], self.reader)]:
-            self.execute("UPDATE events SET body = 'x' WHERE id = 1")
-            self.assertEqual([line["row"] for line in self.drain(*flags, url=url, status=1)], [{"id": 1, "body": "x"}])
-            self.assertIn('hides column "ssn"', self.messages)
+            self.assert_stops("needs a list", *flags, url=url)
         self.run_printed(self.messages)
         self.assert_passes(url=self.reader)
         self.assert_passes(CHOICE)
 
-    def test_omitted_column_needs_a_load(self):
-        for listed in [[], [f"{CHOICE},ssn"]]:
-            self.reload(*listed)
-            self.execute("UPDATE events SET ssn = 'new' WHERE id = 1")
-            self.assertEqual(summary(self.drain(CHOICE, status=1)), ["put events/1"])
-            self.assert_fails()
-            self.assertIn('without column "ssn"', self.messages)
-            self.follow_advice()
-            self.assert_passes()
+    def test_older_flags_lose_no_value(self):
+        self.execute("GRANT SELECT ON events TO reader")
+        self.reload(f"{CHOICE},ssn")
+        self.execute("UPDATE events SET ssn = 'new' WHERE id = 1")
+        self.assert_stops('hides column "ssn"', CHOICE, url=self.reader)
+        self.assert_delivers("ssn", f"{CHOICE},ssn", url=self.reader)
 
-    def test_revoked_column_needs_a_load(self):
-        self.execute("GRANT SELECT(ssn) ON events TO reader; ALTER PUBLICATION slot_mail_kvwatch OWNER TO reader")
-        self.install()
-        self.drain()
+    def test_revoked_column_loses_no_value(self):
+        self.execute("GRANT SELECT(ssn) ON events TO reader")
+        self.reload(f"{CHOICE},ssn")
         tail = self.tail(self.reader, "--slot=mail")
         tail.line()
         self.execute("REVOKE SELECT(ssn) ON events FROM reader; UPDATE events SET ssn = 'new' WHERE id = 1")
-        self.assertNotIn("ssn", tail.line())
-        eventually(lambda: "omitted" in self.record())
-        tail.kill()
+        tail.says('hides column "ssn"')
         self.execute("GRANT SELECT(ssn) ON events TO reader")
-        self.assertIn('without column "ssn"', self.probe(status=1))
+        self.assertEqual(tail.json("row"), ({"id": 1, "body": "99", "ssn": "new"},))
 
-    def test_narrower_consumer_without_changes_costs_no_load(self):
-        self.assertEqual(self.drain(CHOICE, status=1), [])
-        self.assert_passes()
-
-    def test_omission_before_the_order_costs_no_load(self):
-        self.list_columns(ALL)
+    def test_later_grant_of_the_table_loses_no_value(self):
         self.execute("UPDATE events SET ssn = 'new' WHERE id = 1")
-        self.load("events")
-        self.assertEqual(summary(self.drain(CHOICE, status=1)), ["put events/1"])
-        self.assert_passes()
+        self.assert_stops("needs a list", url=self.reader)
+        self.execute("GRANT SELECT ON events TO reader")
+        self.assert_delivers("ssn", url=self.reader)
 
-    def test_omission_before_the_orders_commit_costs_no_load(self):
-        self.list_columns(ALL)
-        self.execute("""CREATE FUNCTION wait() RETURNS event_trigger LANGUAGE plpgsql AS $$BEGIN
-                IF current_query() LIKE '%"partial"%' THEN PERFORM pg_advisory_xact_lock(1); END IF; END$$""")
-        self.order_load()
-        self.drain()
-        self.execute("CREATE EVENT TRIGGER wait ON ddl_command_start WHEN TAG IN ('COMMENT') EXECUTE FUNCTION wait()")
-        with psycopg.connect(self.url) as gate:
-            gate.execute("SELECT pg_advisory_xact_lock(1)")
-            install = self.start(KVWATCH, "install", self.url, "--slot=mail", "--load=events")
-            eventually(lambda: self.execute("SELECT true FROM pg_locks WHERE locktype = 'advisory' AND NOT granted"))
-            self.execute("UPDATE events SET ssn = 'new' WHERE id = 1")
-        self.assertEqual(install.wait(), 0)
-        self.assertEqual(summary(self.drain(CHOICE, status=1)), ["put events/1"])
-        self.assert_passes()
+    def test_new_column_loses_no_value(self):
+        self.execute("GRANT SELECT ON events TO reader; ALTER TABLE events ADD lang text")
+        self.install()
+        self.execute("UPDATE events SET lang = 'new' WHERE id = 1")
+        self.assert_stops("needs a list", f"{CHOICE},ssn", url=self.reader)
+        self.assert_delivers("lang", url=self.reader)
 
-    def test_omission_in_a_queued_table_costs_no_load(self):
-        self.list_columns(ALL)
-        self.execute("INSERT INTO notes SELECT generate_series(3, 9)")
-        self.load("notes")
-        run = self.hold_first_page(CHOICE)
-        self.load("events")
-        self.execute("UPDATE events SET ssn = 'new' WHERE id = 1")
-        self.assertIn("put events/1", self.finish(run, status=1))
-        self.assert_passes()
+    def test_unwritable_record_loses_no_value(self):
+        self.execute("""CREATE FUNCTION refuse() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN RAISE disk_full; END';
+            CREATE EVENT TRIGGER refuse ON ddl_command_start WHEN TAG IN ('COMMENT') EXECUTE FUNCTION refuse();
+            UPDATE events SET ssn = 'new' WHERE id = 1""")
+        self.assert_stops("needs a list", CHOICE)
+        self.assert_delivers("ssn")
 
-    def test_omission_outlasts_a_reverted_migration(self):
-        self.execute("UPDATE events SET ssn = 'new'; ALTER TABLE events RENAME body TO text")
-        self.drain("--columns=events=text", status=1)
-        self.execute("ALTER TABLE events RENAME text TO body")
+    def test_recorded_omission_stays_wrong(self):
+        record = self.record()
+        [membership] = record["tables"]
+        self.execute(f"COMMENT ON PUBLICATION slot_mail_kvwatch IS '{json.dumps({**record, 'omitted': {membership: [3]}})}'")
         self.assert_fails()
+        self.follow_advice()
+        self.assert_passes()
 
     def test_changes_after_a_load_use_its_rights(self):
         self.execute("CREATE ROLE wide; GRANT SELECT ON events TO wide")
@@ -323,48 +310,11 @@ class ListTest(OutdatedTest):
         self.execute("UPDATE events SET ssn = 'new' WHERE id = 1")
         self.assertIn('"ssn":"new"', tail.line())
 
-    def test_omitted_empty_column_costs_no_load(self):
-        named = f"{CHOICE},ssn"
-        self.execute("ALTER TABLE events ADD lang text")
-        self.install()
-        for deliver_rows in [lambda: self.execute("UPDATE events SET body = 'x'"), lambda: self.load("events")]:
-            deliver_rows()
-            self.assertEqual(sum("row" in line for line in self.drain(named, status=1)), 10)
-            self.assert_passes(f"{named},lang")
-
-        self.execute("UPDATE events SET lang = 'en' WHERE id = 1")
-        self.drain(named, status=1)
-        self.assert_fails(f"{named},lang")
-
-    def test_refused_omission_is_delivered_and_recorded_later(self):
-        self.execute("""CREATE FUNCTION refuse() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN RAISE disk_full; END';
-            CREATE EVENT TRIGGER refuse ON ddl_command_start WHEN TAG IN ('COMMENT') EXECUTE FUNCTION refuse()""")
-        end = self.execute("UPDATE events SET ssn = 'new' WHERE id = 1 RETURNING pg_current_wal_insert_lsn()")
-        run = self.consume("cat", CHOICE)
-        run.says("cannot record that")
-        eventually(lambda: self.slot(f"confirmed_flush_lsn > '{end}'"))
-        process = self.slot("active_pid")
-        self.execute(f"SELECT pg_terminate_backend({process})")
-        eventually(lambda: self.slot("active_pid") not in (None, process))
-        self.execute("DROP EVENT TRIGGER refuse")
-        eventually(lambda: "omitted" in self.record())
-        run.terminate()
-        self.assert_fails()
-
-    def test_omission_outlasts_a_terminated_connection(self):
-        self.execute("""CREATE SEQUENCE attempts; CREATE FUNCTION quit() RETURNS event_trigger LANGUAGE plpgsql AS $$BEGIN
-                IF nextval('public.attempts') = 1 THEN PERFORM pg_terminate_backend(pg_backend_pid()), pg_sleep(60); END IF; END$$;
-            CREATE EVENT TRIGGER quit ON ddl_command_start WHEN TAG IN ('COMMENT') EXECUTE FUNCTION quit();
-            UPDATE events SET ssn = 'new' WHERE id = 1""")
-        self.consume("cat", CHOICE)
-        eventually(lambda: "omitted" in self.record())
-
     def test_other_role_with_fixed_columns_needs_a_list(self):
         for grant, flags in [("SELECT(ssn)", []), ("SELECT", [f"{CHOICE},ssn"])]:
             self.execute(f"GRANT {grant} ON events TO reader")
             self.list_columns(ALL, "--load=events")
-            self.drain(*flags, url=self.reader, status=1)
-            self.assertIn("would hide a new column", self.messages)
+            self.assert_stops("needs a list", *flags, url=self.reader)
             self.run_printed(self.messages)
             self.assert_passes(*flags, url=self.reader)
 
@@ -373,62 +323,6 @@ class ListTest(OutdatedTest):
         self.execute("UPDATE events SET lang = 'en'")
         self.assert_passes(f"{CHOICE},ssn", url=self.reader)
         self.assertIn("--load public.events", self.refusal(url=self.reader))
-
-    def test_status_fails_beside_a_consumer_without_a_list(self):
-        self.execute("GRANT SELECT(ssn) ON events TO reader")
-        tail = self.tail(self.reader, "--slot=mail")
-        tail.line()
-        tail.says("would hide a new column")
-        self.assertIn("columns of table events", self.probe(status=1, url=self.monitor))
-        self.execute("UPDATE events SET body = 'x' WHERE id = 1")
-        self.assertIn("events/1", tail.line())
-        self.run_printed("".join(tail.messages))
-        self.probe(url=self.monitor)
-
-    def test_status_notices_grants_after_the_start(self):
-        self.execute("GRANT SELECT ON events TO reader; GRANT SELECT(id) ON notes TO reader")
-        tail = self.tail(self.reader, "--slot=mail")
-        tail.line()
-        self.probe(url=self.monitor)
-        self.load("notes")
-        self.execute("REVOKE SELECT ON events FROM reader; GRANT SELECT(id, body, ssn) ON events TO reader")
-        self.assertEqual(re.findall(r"columns of table (\w+)", self.probe(status=1, url=self.monitor)), ["events", "notes"])
-
-    def test_status_notices_a_cleared_list(self):
-        self.execute("GRANT SELECT ON events TO reader")
-        self.reload(f"{CHOICE},ssn")
-        tail = self.tail(self.reader, "--slot=mail", f"{CHOICE},ssn")
-        tail.line()
-        self.probe()
-        self.list_columns(ALL, "--load=events")
-        self.assertIn("columns of table events", self.probe(status=1))
-
-    def test_status_notices_a_recreated_table(self):
-        self.execute("GRANT SELECT ON events TO reader")
-        self.reload(CHOICE)
-        tail = self.tail(self.reader, "--slot=mail", CHOICE)
-        tail.line()
-        self.kvwatch("remove", self.url, "--slot=mail", "--table=events")
-        self.execute("DROP TABLE events; CREATE TABLE events(id integer PRIMARY KEY, body text); GRANT SELECT ON events TO reader")
-        self.install()
-        self.assertIn("columns of table events", self.probe(status=1))
-
-    def test_status_notices_a_renamed_table(self):
-        self.execute("GRANT SELECT ON events TO reader")
-        tail = self.tail(self.reader, "--slot=mail", f"{CHOICE},ssn")
-        tail.line()
-        self.execute("ALTER TABLE events RENAME TO mails")
-        self.install("mails")
-        self.assertIn("columns of table mails", self.probe(status=1))
-
-    def test_status_judges_the_switched_role(self):
-        self.execute("""CREATE ROLE login LOGIN REPLICATION NOINHERIT PASSWORD 'x' IN ROLE reader; ALTER ROLE login SET role = reader;
-            GRANT SELECT ON events TO reader""")
-        tail = self.tail(self.cluster.url("login:x"), "--slot=mail")
-        tail.line()
-        self.probe()
-        self.execute("REVOKE SELECT ON events FROM reader; GRANT SELECT(id, body, ssn) ON events TO reader")
-        self.assertIn("columns of table events", self.probe(status=1))
 
     def test_printed_list_suits_grants_of_all_columns(self):
         self.reload(CHOICE)
@@ -439,13 +333,12 @@ class ListTest(OutdatedTest):
     def test_load_waits_for_the_listed_columns(self):
         self.reload(CHOICE)
         tail = self.tail(self.url, "--slot=mail", CHOICE)
-        self.execute("INSERT INTO events VALUES(11)")
         self.list_columns(f"{CHOICE},ssn", "--load=events")
-        tail.says("its load waits")
+        tail.says('hides column "ssn"')
         tail.terminate()
-        self.assertEqual(summary(map(json.loads, tail.lines.queue))[:2], ["start", "put events/11"])
+        self.assertEqual(summary(map(json.loads, tail.lines.queue)), ["start"])
         self.assertEqual(self.drain(CHOICE, status=1), [])
-        self.assertEqual([line["row"]["ssn"] for line in self.drain(f"{CHOICE},ssn") if "row" in line], ["secret"] * 11)
+        self.assertEqual([line["row"]["ssn"] for line in self.drain(f"{CHOICE},ssn") if "row" in line], ["secret"] * 10)
 
     def test_load_waits_after_a_cleared_list(self):
         self.reload(CHOICE)
@@ -453,17 +346,7 @@ class ListTest(OutdatedTest):
         self.assertEqual(self.drain(CHOICE, status=1), [])
         self.assertIn("secret", str(self.drain()))
 
-    def test_load_without_a_list_is_delivered(self):
-        for flags, url in [([], self.reader), ([CHOICE], self.url)]:
-            self.order_load()
-            lines = self.drain(*flags, url=url, status=1)
-            self.assertEqual([list(line["row"]) for line in lines if "row" in line], [["id", "body"]] * 10)
-            self.assertIn('hides column "ssn"', self.messages)
-        self.assert_fails()
-        self.assertIn('without column "ssn"', self.messages)
-
     def test_printed_list_lets_the_load_begin(self):
-        self.list_columns(ALL)
         self.order_load()
         self.drain(CHOICE, status=1)
         self.run_printed(self.messages)
@@ -471,37 +354,20 @@ class ListTest(OutdatedTest):
         self.assertEqual(summary(lines)[-1], "ready")
         self.assertEqual({tuple(line["row"]) for line in lines if "row" in line}, {("id", "body")})
 
-    def test_waiting_load_repeats_nothing(self):
-        self.list_columns(ALL)
-        self.load("notes")
-        self.load("events")
-        self.configure("log_statement", "all")
-        run = self.consume("cat", "--max-rows=1", CHOICE)
-        run.says("its load waits")
-        reads = self.cluster.log().count("'reads_all'")
-        eventually(lambda: self.cluster.log().count("'reads_all'") > reads + 8)
-        self.assertEqual(summary(map(json.loads, run.lines.queue)).count("truncate notes"), 1)
-
     def test_only_the_owner_clears_a_list(self):
-        self.assertIn("as role postgres", self.list_columns(ALL, url=self.reader, status=1))
         self.reload(CHOICE)
         self.assertIn("as role postgres", self.list_columns(ALL, url=self.reader, status=1))
-
-    def test_unmet_list_delays_no_other_load(self):
-        self.reload(CHOICE)
-        self.load("notes")
-        self.assertEqual(summary(self.drain("--columns=events=id", status=1))[-1], "ready")
 
     def test_printed_list_suits_a_renamed_table(self):
         self.reload(CHOICE)
         self.execute("ALTER TABLE events RENAME TO mails")
-        self.run_printed(self.refusal("--columns=mails=ssn"))
-        self.assert_passes("--columns=mails=ssn")
+        self.run_printed(self.refusal("--columns=mails=body,ssn"))
+        self.assert_passes("--columns=mails=body,ssn")
 
     def test_wider_consumer_stops(self):
         self.reload(CHOICE)
         self.execute("UPDATE events SET body = 'x'")
-        self.assertNotIn("secret", self.refusal())
+        self.assertNotIn('"secret"', self.refusal())
         self.run_printed(self.refusal())
         self.assertIn("secret", str(self.drain()))
         self.assertEqual(self.record()["lists"], {})
@@ -557,10 +423,34 @@ class ListTest(OutdatedTest):
         self.execute("ALTER TABLE events RENAME body TO old; ALTER TABLE events RENAME ssn TO body; UPDATE events SET old = 'x'")
         self.assertEqual(tail.wait(), 1)
         self.load("events")
-        self.assertNotIn("secret", "".join(tail.lines.queue) + self.refusal(CHOICE))
-        self.assertIn("a migration has reused its name", self.refusal(CHOICE))
+        self.assertNotIn('"secret"', "".join(tail.lines.queue) + self.refusal(CHOICE))
+        self.assertIn("--columns public.events=id,old --load", self.refusal(CHOICE))
         self.run_printed(self.refusal(CHOICE))
-        self.assertIn("secret", str(self.drain(CHOICE)))
+        self.assertNotIn("secret", str(self.drain("--columns=events=id,old")))
+
+    def test_no_printed_list_has_a_reused_name(self):
+        for listed, printed in [([], "id"), ([CHOICE], "id,old")]:
+            self.reload(*listed)
+            self.execute("ALTER TABLE events RENAME body TO old; ALTER TABLE events RENAME ssn TO body")
+            self.assertIn(f"--columns public.events={printed} --load", self.refusal(f"{CHOICE},old"))
+            self.execute("ALTER TABLE events RENAME body TO ssn; ALTER TABLE events RENAME old TO body")
+        self.execute("ALTER TABLE events DROP body; ALTER TABLE events RENAME ssn TO body")
+        self.follow_advice()
+        self.assertIn("--columns public.events=id --load", self.refusal(CHOICE))
+
+    def test_plain_slot_obeys_its_list(self):
+        self.kvwatch("remove", self.url, "--slot=mail")
+        self.list_columns(CHOICE)
+        self.execute("UPDATE events SET body = 'new' WHERE id = 1")
+        self.assert_stops('would show column "ssn"')
+        self.assert_stops('hides column "body"', "--columns=events=id")
+        self.assert_delivers("body", CHOICE)
+        self.execute("ALTER TABLE events DROP body; ALTER TABLE events RENAME ssn TO body; INSERT INTO events VALUES(11)")
+        self.assert_stops("taken a chosen name", CHOICE)
+        self.run_printed(self.messages)
+        self.assertEqual([line["row"] for line in self.drain("--columns=events=id")], [{"id": 11}])
+        self.list_columns(ALL)
+        self.assert_passes(CHOICE)
 
     def test_replaced_table_asks_for_its_list(self):
         self.reload(CHOICE)
@@ -586,8 +476,27 @@ class ListTest(OutdatedTest):
             self.list_columns(*flags, status=2)
         self.assertEqual(self.record(), record)
         self.kvwatch("status", self.url, "--slot=mail", CHOICE, status=2)
-        for columns in ["body", "*"]:
-            self.assertIn("without a state", self.kvwatch("install", self.url, "--slot=plain", f"--columns=events={columns}", status=1))
+
+
+class RecentListTest(ListTest):
+    programs = RECENT
+
+
+class StoppedTest(Probed, OutdatedTest):
+    def test_probe_says_why_the_consumer_stops(self):
+        self.reload(CHOICE)
+        self.flags = [self.reader, "--slot=mail"]
+        self.listen()
+        self.expect_idle()
+        self.execute("ALTER TABLE events ADD lang text; GRANT SELECT(lang) ON events TO reader; UPDATE events SET lang = 'en'")
+        self.expect("503 stopped", ready=0)
+        self.probe()
+        self.execute("REVOKE SELECT(lang) ON events FROM reader")
+        self.expect_idle()
+
+
+class RecentStoppedTest(StoppedTest):
+    programs = RECENT
 
 
 class RecentServerTest(OutdatedTest):

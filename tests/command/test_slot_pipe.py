@@ -3,8 +3,8 @@
 import json
 import os
 import select
-import subprocess
 
+from cluster import RECENT
 from processes import KVWATCH, LIMIT, eventually
 from slots import SlotTest
 
@@ -57,21 +57,17 @@ class PipeTest(SlotTest):
         tail.kill()
         self.assertEqual(self.count_waiting(), 0)
 
-    def test_parent_may_read_after_the_exit(self):
-        with subprocess.Popen([KVWATCH, "tail", self.url, "--slot=mail", "--once"], stdout=subprocess.PIPE) as tail:
-            self.assertEqual(tail.wait(LIMIT), 0)
-            self.assertEqual(tail.stdout.read().count(b'"put"'), 100)
+    def test_once_waits_for_a_late_reader(self):
+        for is_failing in [True, False]:
+            tail, pipe = self.tail_into_pipe("--once")
+            tail.says("waiting, because the reader")
+            if is_failing:
+                pipe.close()
+            else:
+                self.assertEqual(pipe.read().count(b'"put"'), 100)
+            self.assertEqual(tail.wait(), 0)
+            eventually(lambda: not self.slot("active"))
         self.assertEqual(self.count_waiting(), 0)
-
-    def test_late_parent_costs_only_one_wait(self):
-        # A wait for each table's page would exceed the limit.
-        tables = [f"part{nth}" for nth in range(int(LIMIT) // 5 + 2)]
-        for table in tables:
-            self.execute(f"CREATE TABLE {table}(id int PRIMARY KEY); INSERT INTO {table} VALUES(1)")
-        self.order_load(*tables)
-        tail, pipe = self.tail_into_pipe("--once")
-        self.assertEqual(tail.process.wait(LIMIT), 0)
-        self.assertEqual(pipe.read().count(b'"key":"part'), len(tables))
 
     def test_reader_that_takes_all_and_leaves_confirms(self):
         for nth in range(10):
@@ -84,3 +80,7 @@ class PipeTest(SlotTest):
             self.assertEqual(tail.wait(), 0)
             self.assertEqual(self.count_waiting(), 0)
             self.execute(f"INSERT INTO events SELECT {nth + 1} * 100 + i, 'mail' FROM generate_series(1, 100) i")
+
+
+class RecentPipeTest(PipeTest):
+    programs = RECENT

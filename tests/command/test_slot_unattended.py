@@ -114,13 +114,13 @@ class MigrationTest(SlotTest):
     def test_name_that_moves_on_is_not_silent(self):
         self.execute("INSERT INTO events VALUES(1, 'a', 'b')")
         self.execute("ALTER TABLE events RENAME secret TO text; ALTER TABLE events RENAME body TO secret; ALTER TABLE events ADD later text")
-        self.assertIn('lacks the chosen column "text"', self.refusal("--columns=text"))
+        self.assertIn("text:=OLD_NAME", self.refusal("--columns=text"))
 
     def test_install_accepts_an_edited_comment(self):
         for key, comment in enumerate(["ask Ada", json.dumps({**self.record(), "publication": 1})]):
             self.execute(f"INSERT INTO events VALUES({key}); COMMENT ON PUBLICATION slot_mail_kvwatch IS '{comment}'")
             self.assertIn("missed changes", self.refusal())
-            self.assertRegex(self.install(status=1), "has lost any changes.*--state must be given again")
+            self.assertRegex(self.install(status=1), "has lost any changes.*give --state and --columns again")
             self.assertEqual(summary(self.drain()), [f"put events/{key}"])
 
     def test_later_record_is_refused(self):

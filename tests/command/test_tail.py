@@ -81,14 +81,20 @@ class TailTest(CommandTest):
             self.assertEqual(tail.wait(), 0)
         self.assertEqual(len(self.once(*line)), 100)
 
-    def test_parent_may_read_after_the_exit(self):
+    def test_once_waits_for_a_late_reader(self):
         self.kvwatch("install", self.file, "--table", "settings")
         line = [self.file, "--position", self.directory / "position"]
         self.once(*line)
         self.set("a", 1)
-        with subprocess.Popen([KVWATCH, "tail", "--once", *line], stdout=subprocess.PIPE) as tail:
-            self.assertEqual(tail.wait(LIMIT), 0)
-            self.assertIn(b"settings/a", tail.stdout.read())
+        for is_failing in [True, False]:
+            reader, writer = os.pipe()
+            tail = self.start(KVWATCH, "tail", "--once", *line, stdout=writer)
+            os.close(writer)
+            with open(reader, "rb") as pipe:
+                tail.says("waiting, because the reader")
+                if not is_failing:
+                    self.assertIn(b"settings/a", pipe.read())
+            self.assertEqual(tail.wait(), 0)
         self.assertEqual(self.once(*line), [])
 
     def test_once_fails_behind_a_stale_server(self):

@@ -22,7 +22,7 @@ pub(crate) struct Install {
     ///
     /// This keeps secrets and blobs out of the log. TABLE=A,B also names the table.
     ///
-    /// With --slot and a state, TABLE=A,B records the columns that the consumer shows, and hides nothing. TABLE=* clears that
+    /// With --slot, TABLE=A,B records the columns that the consumer must show, and hides nothing. TABLE=* clears that
     /// list. Repeat the flag for each table. It also adds the table to the slot.
     #[arg(long, value_name = "A,B")]
     pub(crate) columns: Option<Vec<String>>,

@@ -22,6 +22,8 @@ pub(super) enum Link {
     Disconnected,
     Source(Source),
     Slot(SlotMonitor),
+    /// The slot's consumer cannot deliver a table with its columns or rights.
+    Stopped,
     /// Another consumer has the slot.
     Spare,
     /// `--once` has received all its rows.

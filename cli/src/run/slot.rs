@@ -86,7 +86,7 @@ impl<'a> Feed for SlotFeed<'a> {
                 Err(Break::Lost(error)) => {
                     // The consumer ends here, so that a spare can take the slot during a pause.
                     self.collector = None;
-                    self.probe.note_link(Link::Disconnected);
+                    note_wait(self.probe, &error);
                     self.probe.note_waiting(0);
                     self.source.note_end(error)?;
                 }
@@ -102,12 +102,15 @@ impl<'a> Feed for SlotFeed<'a> {
 }
 
 fn note_wait(probe: &Probe, error: &PostgresError) {
-    if let PostgresError::SlotInUse { .. } = error {
-        probe.forget_rows();
-        probe.note_link(Link::Spare);
-    } else {
-        probe.note_link(Link::Disconnected);
-    }
+    let link = match error {
+        PostgresError::SlotInUse { .. } => {
+            probe.forget_rows();
+            Link::Spare
+        }
+        PostgresError::Table { .. } | PostgresError::NotGranted { .. } => Link::Stopped,
+        _ => Link::Disconnected,
+    };
+    probe.note_link(link);
 }
 
 /// The collected lines that the command gets before any more are received.

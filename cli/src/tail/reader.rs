@@ -1,71 +1,52 @@
 //! The wait for the reader of a pipe. No line counts as delivered while it is still in the pipe.
 
+use std::mem;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
 use super::stdout;
 use crate::error::Error;
+use crate::terminal::say;
 
 /// No event tells that a pipe is empty, so it is polled at pauses within these bounds.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(1);
 const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 
-/// The most time that `--once` waits for its reader. A parent may read only after `tail` has exited.
-const ONCE_WAITS: Duration = Duration::from_secs(5);
+/// A parent that reads only after `tail` has exited would wait for ever, so `tail` explains a wait of this length.
+const EXPLAIN_AFTER: Duration = Duration::from_secs(5);
 
+#[derive(Default)]
 pub(super) struct Reader {
-    is_once: bool,
-    phase: Phase,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Phase {
-    CaughtUp,
-    /// There are new lines.
-    Due,
-    AwaitedSince(Instant),
-    /// A wait of `--once` has timed out, and the pipe has not been seen empty since.
-    Late,
+    /// The time of the newest lines, until the reader has read them.
+    awaited_since: Option<Instant>,
+    has_explained: bool,
 }
 
 impl Reader {
-    pub(super) fn new(is_once: bool) -> Self {
-        let phase = Phase::CaughtUp;
-        Self { is_once, phase }
-    }
-
-    /// Notes new lines. Call it before they are flushed, because they would hide that a late reader has caught up.
-    pub(super) fn expect_lines(&mut self) -> Result<(), Error> {
-        if self.phase != Phase::Late || !stdout::has_unread().map_err(Error::output)? {
-            self.phase = Phase::Due;
-        }
-        Ok(())
+    pub(super) fn expect_lines(&mut self) {
+        self.awaited_since = Some(Instant::now());
     }
 
     /// Whether the pipe has lines that are worth waiting for.
     pub(super) fn is_behind(&self) -> bool {
-        matches!(self.phase, Phase::Due | Phase::AwaitedSince(_))
-            && stdout::has_unread().unwrap_or(true)
+        self.awaited_since.is_some() && stdout::has_unread().unwrap_or(true)
     }
 
     /// Returns the time until the next call, or `None` if the wait for the flushed lines is over.
     pub(super) fn pause(&mut self) -> Result<Option<Duration>, Error> {
-        let began = match self.phase {
-            Phase::CaughtUp | Phase::Late => return Ok(None),
-            Phase::Due => Instant::now(),
-            Phase::AwaitedSince(began) => began,
+        let Some(waited) = self.awaited_since.map(|since| since.elapsed()) else {
+            return Ok(None);
         };
-        self.phase = if !stdout::has_unread().map_err(Error::output)? {
-            Phase::CaughtUp
-        } else if self.is_once && began.elapsed() >= ONCE_WAITS {
-            Phase::Late
-        } else {
-            Phase::AwaitedSince(began)
-        };
+        if !stdout::has_unread().map_err(Error::output)? {
+            self.awaited_since = None;
+            return Ok(None);
+        }
+        if waited >= EXPLAIN_AFTER && !mem::replace(&mut self.has_explained, true) {
+            say("waiting, because the reader of the pipe has not read all lines");
+        }
         // The pause grows, so that an idle reader costs little CPU time.
-        let pause = (began.elapsed() / 10).clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
-        Ok(matches!(self.phase, Phase::AwaitedSince(_)).then_some(pause))
+        Ok(Some((waited / 10).clamp(SHORTEST_PAUSE, LONGEST_PAUSE)))
     }
 
     /// Waits until the pipe is empty. If its reader leaves first, [`stdout::closed`] ends `tail` during this wait.

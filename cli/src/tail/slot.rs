@@ -44,7 +44,7 @@ pub(super) async fn print(
     let mut unconfirmed = Unconfirmed {
         has_commits: false,
         is_once,
-        reader: Reader::new(is_once),
+        reader: Reader::default(),
     };
     while let Some(consumer) = stop.or(source.connect(|_| ())).await {
         let mut consumer = consumer?;
@@ -115,7 +115,7 @@ impl Unconfirmed {
         lines: &mut Lines<impl Write>,
     ) -> Result<(), Error> {
         if self.has_commits {
-            self.reader.expect_lines()?;
+            self.reader.expect_lines();
         }
         lines
             .out

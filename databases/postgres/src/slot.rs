@@ -27,9 +27,7 @@
 //!   fingerprint the tables as their copies have them
 //!   structure   the same in the records of earlier releases
 //!   renewal     accepts empty columns into fingerprints
-//!   lists       the columns that the consumer is meant to show
-//!   unlisted    tells `status` of the tables that need such a list
-//!   omissions   the expected columns that delivered rows have lacked
+//!   lists       the columns that a consumer must show
 //!   outdated    the tables that need a load
 //!   difference  the reason for such a load
 //! ```
@@ -50,7 +48,6 @@ mod layout;
 mod lists;
 mod load;
 mod monitor;
-mod omissions;
 mod outbox;
 mod outdated;
 mod reader;
@@ -64,7 +61,6 @@ mod standby;
 mod state;
 mod structure;
 mod today;
-mod unlisted;
 pub(crate) mod upkeep;
 
 use std::sync::Arc;
@@ -74,7 +70,6 @@ pub use self::consumer::Consumer;
 pub use self::event::SlotEvent;
 use self::install::Wishes;
 pub use self::monitor::{LoadProgress, SlotMonitor};
-use self::omissions::Omissions;
 use self::record::Record;
 use self::session::Options;
 use self::state::SlotName;
@@ -126,7 +121,6 @@ impl Slot {
                 former_names: Vec::new(),
                 first_numbers: Arc::default(),
                 stopped_at: Arc::default(),
-                omissions: Omissions::default(),
             },
         })
     }
@@ -142,8 +136,8 @@ impl Slot {
     ///
     /// The consumer gets [`Reset`](SlotEvent::Reset), each row as [`State`](SlotEvent::State), and [`Ready`](SlotEvent::Ready). The rows
     /// come in pages, between the changes. Each page is a transaction, and must be confirmed before the next one comes.
-    /// If the consumer has `table_columns` or column grants, give `install` those columns. Otherwise the table may still
-    /// [need a load](SlotMonitor::needed_loads) afterwards.
+    /// If the consumer has `table_columns` or column grants, give `install` those columns as a [list](Self::replace_list).
+    /// Otherwise the consumer stops.
     pub fn with_state(mut self, wants_state: bool) -> Self {
         self.wishes.wants_state = wants_state;
         self
@@ -163,10 +157,10 @@ impl Slot {
     }
 
     /// Lets [`install`](Self::install) replace this table's recorded list of columns, or clear it if the table has no
-    /// [chosen columns](crate::Watched::table_columns). `install` then refuses a slot without a state.
+    /// [chosen columns](crate::Watched::table_columns).
     ///
-    /// A list names the columns that the consumer shows, and hides nothing itself. After a change of the list, the table
-    /// [needs a load](SlotMonitor::needed_loads). Without this call, `install` records chosen columns only if the table has no list yet.
+    /// A list hides nothing itself: a consumer shows exactly the listed columns, or stops with [`Table`](Error::Table). On a slot with a
+    /// state, a changed list [needs a load](SlotMonitor::needed_loads), and `install` records a table's first list even without this call.
     ///
     /// # Errors
     /// [`Invalid`](Error::Invalid) if this is not the name of a table.
@@ -241,7 +235,7 @@ impl Slot {
     /// these rights, each does its part, and gets an error that names the next one.
     ///
     /// For a slot with a state, call it after each migration: it accepts the new columns that are still empty, which then need no load.
-    /// It also records the [chosen columns](crate::Watched::table_columns) of each named table that has no [list](Self::replace_list) yet.
+    /// It then also records the [chosen columns](crate::Watched::table_columns) of each named table that has no [list](Self::replace_list) yet.
     ///
     /// After [`Missed`](Error::Missed), this repairs the slot, so that consumers can continue. It then returns `Missed` once,
     /// unless it has ordered a load and no table is gone.
@@ -278,7 +272,8 @@ impl Slot {
     ///
     /// # Errors
     /// [`Missed`](Error::Missed) if the slot lacks changes, which no retry heals. [`SlotInUse`](Error::SlotInUse) if it
-    /// has another consumer: retry to wait as a spare. Also the errors of connecting, and missing rights.
+    /// has another consumer: retry to wait as a spare. [`Table`](Error::Table) if it would show other columns than
+    /// [the slot has recorded](Self::replace_list). Also the errors of connecting, and missing rights.
     pub fn consume(&self) -> Result<Consumer, Error> {
         thread::block_on(self.consume_async(), std::time::Duration::MAX)
             .unwrap_or(Err(Error::Stopped))

@@ -71,6 +71,9 @@ fn source_problem(link: &Link) -> Option<&'static str> {
     const DISCONNECTED: &str = "disconnected: there is no stream from the source\n";
     match link {
         Link::Disconnected => Some(DISCONNECTED),
+        Link::Stopped => Some(
+            "stopped: the consumer's columns or rights do not suit a table, or differ from the slot's list. The log has the remedy\n",
+        ),
         Link::Slot(monitor) if !monitor.is_connected() => Some(DISCONNECTED),
         Link::Slot(monitor) if !monitor.needed_loads().is_empty() => {
             Some("stale: a table needs a load. The log has the command\n")

@@ -5,7 +5,6 @@ use std::path::Path;
 
 use super::Database;
 use crate::support::json::parse;
-use crate::support::process::Running;
 
 fn open_sample(name: &str) -> Database {
     let database = Database::new("9cf17826", "index");
@@ -135,31 +134,17 @@ fn unrecorded_column_needs_a_load_only_if_listed() {
 }
 
 #[test]
-fn status_notices_a_wider_consumer() {
+fn wider_consumer_stops_until_its_load() {
     let database = open_sample("slot-shown.sql");
     database.run("install", "--load docs");
-    let command = |name: &str| {
-        database
-            .directory
-            .command(&format!("{name} {}", database.slot))
-    };
-    let mut tail = Running::start(&mut command("tail"));
-    tail.prints("ready");
+    let (status, messages) = attempt(&database, "tail", "--once");
+    assert_eq!(status, Some(1), "{messages}");
+    let remedy = "--columns 'public.users=*' --load public.users`";
+    assert!(messages.contains(remedy), "{messages}");
 
-    let status = command("status").output().unwrap();
-    let messages = String::from_utf8(status.stderr).unwrap();
-    assert_eq!(status.status.code(), Some(1), "{messages}");
-    assert!(messages.contains("columns of table users"), "{messages}");
-
-    assert!(
-        command("install")
-            .args(["--load", "users"])
-            .output()
-            .unwrap()
-            .status
-            .success()
-    );
-    assert!(command("status").output().unwrap().status.success());
+    database.run("tail", "--once --columns users=name");
+    database.run("install", "--columns users=* --load users");
+    database.run("tail", "--once");
 }
 
 #[test]

@@ -3,13 +3,9 @@
 //! The stream names columns as they were at the change, and the catalog as they are now. Wherever any column is hidden,
 //! a column must therefore be readable now: by its position if that is certain, and else by its name.
 
-use std::collections::BTreeSet;
-
 use postgres_protocol::escape::escape_literal;
 use serde::Deserialize;
 
-use super::difference::load_flags;
-use super::lists::{RecordedList, Shown};
 use super::state::SlotName;
 use crate::catalog::PREAMBLE;
 use crate::catalog::choice::Columns;
@@ -47,7 +43,7 @@ pub(super) struct CurrentColumn {
     is_readable: bool,
     /// Whether the role has the right to it, whatever column lists say.
     is_granted: bool,
-    is_generated: bool,
+    pub(super) is_generated: bool,
     /// Whether the slot's publication has it in its list of columns, or has no list.
     pub(super) is_published: bool,
     /// Whether its definition is older than all changes of the slot, which therefore know it by this name.
@@ -55,7 +51,7 @@ pub(super) struct CurrentColumn {
     /// Whether a column before it was ever dropped, or the table was replaced.
     may_have_moved: bool,
     /// Its place in the key.
-    in_key: Option<usize>,
+    pub(super) in_key: Option<usize>,
 }
 
 impl CurrentColumn {
@@ -133,48 +129,19 @@ impl Access {
         )))
     }
 
-    /// Fails if the consumer would show a column that the table's recorded `list` lacks.
-    pub(super) fn require_listed(
-        &self,
-        table: &Subject<'_>,
-        list: &RecordedList,
-        slot: &SlotName,
-    ) -> Result<(), Error> {
-        let published = self.stored().filter(|column| column.is_published);
-        let shown = Vec::from_iter(published.filter(|column| self.shows(column, table.chosen)));
-        let Some(unlisted) = shown
-            .iter()
-            .find(|column| !list.numbers.contains(&column.number))
-        else {
-            return Ok(());
-        };
-        let shown = Shown {
-            table: table.name,
-            names: shown.iter().map(|column| &*column.name).collect(),
-            is_all: *table.chosen == Columns::All && self.hides_nothing(),
-        };
-        Err(Error::Table {
-            table: table.name.to_string(),
-            reason: shown.advice(
-                &unlisted.name,
-                slot,
-                &load_flags(table.name, list.is_renamed),
-            ),
-        })
-    }
-
-    /// The numbers of the published columns that the rights or the `chosen` columns hide.
-    pub(super) fn hidden(&self, chosen: &Columns) -> BTreeSet<u16> {
-        self.stored()
-            .filter(|column| column.is_published && !self.shows(column, chosen))
-            .map(|column| column.number)
-            .collect()
-    }
-
-    fn shows(&self, column: &CurrentColumn, chosen: &Columns) -> bool {
+    /// Whether a consumer with these rights and these `chosen` columns shows a column.
+    pub(super) fn shows(&self, column: &CurrentColumn, chosen: &Columns) -> bool {
         // A choice cannot hide the primary key.
-        let is_primary = self.has_primary_key && column.in_key.is_some();
-        column.is_readable && (is_primary || chosen.contains(&column.name))
+        column.is_shown() && (self.is_primary(column) || chosen.contains(&column.name))
+    }
+
+    /// Whether such a consumer shows every column, including later ones.
+    pub(super) fn shows_all(&self, chosen: &Columns) -> bool {
+        *chosen == Columns::All && self.hides_nothing()
+    }
+
+    pub(super) fn is_primary(&self, column: &CurrentColumn) -> bool {
+        self.has_primary_key && column.in_key.is_some()
     }
 
     /// Fails if a column of a key is known to be hidden.
@@ -203,8 +170,13 @@ impl Access {
         self.column(name).is_some()
     }
 
-    fn stored(&self) -> impl Iterator<Item = &CurrentColumn> {
+    pub(super) fn stored(&self) -> impl Iterator<Item = &CurrentColumn> {
         self.columns.iter().filter(|column| !column.is_generated)
+    }
+
+    /// The columns that lines can have.
+    pub(super) fn published(&self) -> impl Iterator<Item = &CurrentColumn> {
+        self.stored().filter(|column| column.is_published)
     }
 
     /// Finds a column by its number, unless these are the rights to another table.
@@ -219,7 +191,7 @@ impl Access {
 
     /// Whether a change has exactly the first of today's columns, and this one follows them.
     pub(super) fn was_added_after(&self, column: &CurrentColumn, names: &[&str]) -> bool {
-        let mut today = self.stored().filter(|other| other.is_published);
+        let mut today = self.published();
         // Columns outside today's stream do not count, unless they may have taken the old name of this column.
         let is_ignored = |name: &str| {
             self.column(name).is_some_and(|other| {
@@ -285,18 +257,20 @@ fn query(tables: &[Subject<'_>], slot: &SlotName) -> String {
     let key_index = key_index("c.oid", &Preference::within("c.oid", tables[0].chosen));
     let publication = slot.publication();
     let unlisted_by = unlisted_by();
-    let horizon =
-        format!("(SELECT age(catalog_xmin) FROM pg_replication_slots WHERE slot_name = '{slot}')");
+    // A frozen row keeps its `xmin`, whose age turns negative after 2^31 transactions. No row that we see is newer than our snapshot.
+    let is_recent = format!(
+        "age(pg_attribute.xmin) BETWEEN (SELECT age(pg_snapshot_xmax(pg_current_snapshot())::xid))
+            AND (SELECT age(catalog_xmin) FROM pg_replication_slots WHERE slot_name = '{slot}')"
+    );
     format!(
         "SELECT json_build_object('role', quote_ident(current_user), 'is_replaced', c.oid IS DISTINCT FROM wanted.id,
-            'dropped', ARRAY(SELECT attnum FROM pg_attribute a WHERE attrelid = c.oid
-                AND attisdropped AND age(a.xmin) <= {horizon}),
+            'dropped', ARRAY(SELECT attnum FROM pg_attribute WHERE attrelid = c.oid AND attisdropped AND {is_recent}),
             'oid', c.oid::int8, 'index', indexrelid::int8, 'has_primary_key', indisprimary IS TRUE, 'has_row_security', row_security_active(c.oid) IS TRUE,
             'reads_all', coalesce(has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE'),
                 pg_has_role('pg_read_all_data', 'USAGE')
                     OR (SELECT pg_has_role(pubowner, 'USAGE') FROM pg_publication WHERE pubname = '{publication}'), false),
             'columns', ARRAY(SELECT json_build_object('name', attname, 'number', attnum, 'is_generated', attgenerated <> '',
-                    'is_settled', (age(pg_attribute.xmin) > {horizon}) IS TRUE,
+                    'is_settled', ({is_recent}) IS FALSE,
                     'is_granted', is_granted,
                     'is_published', prattrs IS NULL OR attnum = ANY(prattrs::int2[]),
                     'may_have_moved', attnum <> row_number() OVER (ORDER BY attnum) OR c.oid <> wanted.id,

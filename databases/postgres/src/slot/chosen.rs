@@ -20,8 +20,8 @@
 //! | --- | --- | --- | --- |
 //! | 1 | a pair with the chosen or a former name | no migration; a rename with `text:=body` | the pair |
 //! | 2 | a namesake that the user asks for | `text:=text` | the namesake |
-//! | 3 | a former name | a drop and an add, with `text:=body` | that column, unless it has a rival |
-//! | 4 | a namesake that may be the chosen column | a new type, by a drop and an add | the namesake |
+//! | 3 | a former name | a drop and an add, with `text:=body` | that column, if it settles a [doubt](super::identity), or no other name competes |
+//! | 4 | a namesake that may be the chosen column | a new type, by a drop and an add | the namesake, unless the column is in doubt |
 //! | 5 | a pair with another name | a rename | the pair, unless there also is a namesake |
 //! | 6 | none of these | an added column | no value, if the column certainly is new. Otherwise the consumer stops |
 
@@ -31,7 +31,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::access::Access;
-use super::identity::Identity;
+use super::identity::{Doubts, Identity};
 use super::state::{Member, Publication, SlotName};
 use crate::catalog::choice::Columns;
 use crate::catalog::name::Name;
@@ -121,6 +121,7 @@ impl ChosenColumn {
         chosen: &[Self],
         names: &[&str],
         identities: &[Identity<'_>],
+        doubts: &Doubts,
     ) -> Place {
         // Today's column with the number that the chosen one had at the consumer's start.
         let original = access.column_at(self.table, self.number);
@@ -136,6 +137,9 @@ impl ChosenColumn {
         });
         let namesake = names.iter().position(|name| *name == self.name);
         let former = former_positions(access, names, former_names);
+        let doubt = current.and_then(|column| doubts.get(&column.number));
+        let may_be_at = |position: usize| doubt.is_some_and(|range| range.contains(&position));
+        let may_be_namesake = namesake.is_some_and(may_be_at);
         let if_readable =
             |position: usize| match identities[position].is_readable(names[position], access) {
                 Some(true) => Place::At(position),
@@ -146,18 +150,40 @@ impl ChosenColumn {
         // Rule 1: the catalog and a name agree.
         let agreed = pair.filter(|position| pair == namesake || former.contains(position));
         // Rule 2: `text:=text` makes the namesake a former name. Only the user knows which column the application was
-        // writing, so that word overrides the catalog.
-        let requested = namesake.filter(|position| former.contains(position));
+        // writing, so that word overrides the catalog. In a doubt, it may be meant for another change, so a second former name
+        // contests it.
+        let is_contested = doubt.is_some() && former.len() > 1;
+        let requested = namesake.filter(|position| former.contains(position) && !is_contested);
         if let Some(position) = agreed.or(requested) {
             return if_readable(position);
         }
         // Rule 3, as after Prisma's drop and add.
         if let Some(&position) = former.first() {
-            let has_rival = former.len() > 1 || namesake.is_some();
-            return by_former_name(access, names, position, has_rival, pair.is_some());
+            // The table has the former name again, so that name may mean another column, unless the position leaves no choice.
+            let is_reused = access.has_column(names[position])
+                && (pair.is_some()
+                    || doubt.is_some_and(|range| *range != (position..position + 1)));
+            // The user's word settles a doubt if no other name fits. It then names today's column, which the role may read.
+            if former.len() == 1 && may_be_at(position) && !may_be_namesake && !is_reused {
+                return Place::At(position);
+            }
+            // With a second former name or the namesake, either name may have belonged to another column at that time.
+            if former.len() > 1 || namesake.is_some() || is_reused {
+                return Place::Contested;
+            }
+            // The catalog no longer has the rights to a dropped column, so the role must be able to read all columns.
+            return if access.hides_nothing() {
+                Place::At(position)
+            } else {
+                Place::Hidden
+            };
+        }
+        // The namesake may be a secret. If it may also be the chosen column, a leftover `NEW:=` must not discard its value.
+        if may_be_namesake {
+            return Place::Unknown;
         }
         // Rule 4. Leaving out a namesake that is the chosen column would lose a value, so only certainty counts against it.
-        if let Some(position) = namesake.filter(|at| !identities[*at].is_replaced()) {
+        if let Some(position) = namesake.filter(|_| doubt.is_none()) {
             // The original was renamed or dropped while the consumer ran, so the consumer follows the name.
             let original_lost_name = original.is_none_or(|column| column.name != self.name);
             if original_lost_name || !is_foreign(&identities[position], names, chosen) {
@@ -206,30 +232,8 @@ fn former_positions(
         .collect()
 }
 
-/// Decides whether the value of the former name at `position` may pass. A *rival* is the namesake, or a second former name.
-fn by_former_name(
-    access: &Access,
-    names: &[&str],
-    position: usize,
-    has_rival: bool,
-    has_pair: bool,
-) -> Place {
-    // The pair is elsewhere, and the table has the former name again, so that name may mean another column.
-    let is_reused = has_pair && access.has_column(names[position]);
-    // With a rival, either name may have belonged to another column at that time.
-    if has_rival || is_reused {
-        return Place::Contested;
-    }
-    // The catalog no longer has the rights to a dropped column, so the role must be able to read all columns.
-    if access.hides_nothing() {
-        Place::At(position)
-    } else {
-        Place::Hidden
-    }
-}
-
 /// Whether a namesake certainly is another column, whose value may be a secret. After `RENAME ssn TO old_ssn` and `ADD ssn`, that
-/// takes an unaltered column between the two. Without one, the old value passes, as the manual warns.
+/// takes an unaltered column between the two. Without one, the column is in doubt, unless both are shown.
 fn is_foreign(identity: &Identity<'_>, names: &[&str], chosen: &[ChosenColumn]) -> bool {
     let Identity::Certain(other) = identity else {
         return false;

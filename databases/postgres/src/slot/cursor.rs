@@ -43,12 +43,6 @@ impl Cursor {
         }
     }
 
-    /// Whether rows of this table may still come.
-    pub(super) fn awaits(&self, table: u32) -> bool {
-        let is_begun = table == self.table && !self.after.is_empty();
-        is_begun || self.queued.contains(&table) || (!self.is_partial && table >= self.table)
-    }
-
     /// Moves to the next work among the slot's tables. Returns `None` at the end of the load.
     pub(super) fn advance(&mut self, tables: &BTreeSet<u32>) -> Option<Step> {
         self.queued.retain(|table| tables.contains(table));

@@ -1,5 +1,6 @@
 //! The reasons for which a table needs a load, and the commands that help.
 
+use std::borrow::Borrow;
 use std::fmt::Display;
 
 use serde::{Deserialize, Serialize};
@@ -18,8 +19,6 @@ pub(super) enum Difference {
     Column(String),
     /// Nobody has found this column empty.
     NewColumn(String),
-    /// A consumer has delivered rows without this column.
-    Omitted(String),
     /// A column was dropped or renamed, or has another type.
     Columns,
     Labels,
@@ -35,7 +34,6 @@ impl Difference {
             Self::Column(name) | Self::NewColumn(name) => {
                 &format!("differs from its load in column {name:?}")
             }
-            Self::Omitted(name) => &format!("was delivered without column {name:?}"),
             Self::Columns => "differs from its load in its columns",
             Self::Labels => "differs from its load in a label of an enum",
             Self::List => "differs from its load in the list of --columns",
@@ -44,16 +42,10 @@ impl Difference {
             }
             Self::Rewrite => "differs from its load by a rewrite, together with an altered column",
         };
-        let shortcut = match self {
-            Self::NewColumn(_) => {
-                ". If that column is still empty, the publication's owner can run the command without --load. If the consumer \
-                 hides it, run the command that the consumer prints instead"
-            }
-            Self::Omitted(_) => {
-                ". If that column is still empty, it may be enough to let a consumer that owns the publication show it. If the \
-                 consumer should keep hiding it, run the command that the consumer prints instead"
-            }
-            _ => "",
+        let shortcut = if matches!(self, Self::NewColumn(_)) {
+            ". If that column is still empty, the publication's owner can run the command without --load"
+        } else {
+            ""
         };
         format!(
             "table {table} {cause}, so a copy of its rows may be wrong until you run `kvwatch install URL --slot {slot}{}`{shortcut}",
@@ -70,12 +62,17 @@ pub(super) fn load_flags(table: &Name, is_renamed: bool) -> String {
     format!(" --load {}", for_shell(table))
 }
 
+pub(super) fn columns_flag(table: &Name, items: &[impl Borrow<str>]) -> String {
+    let list = format!("{}={}", with_schema(table), items.join(","));
+    format!("--columns {}", quote(list))
+}
+
 pub(super) fn for_shell(table: &Name) -> String {
     quote(with_schema(table))
 }
 
 /// The owner's search path may lead to another table.
-pub(super) fn with_schema(table: &Name) -> String {
+fn with_schema(table: &Name) -> String {
     if table.schema == PUBLIC {
         format!("{PUBLIC}.{table}")
     } else {
@@ -83,7 +80,7 @@ pub(super) fn with_schema(table: &Name) -> String {
     }
 }
 
-pub(super) fn quote(word: String) -> String {
+fn quote(word: String) -> String {
     let is_plain = |letter: char| letter.is_alphanumeric() || "_.,=".contains(letter);
     if word.chars().all(is_plain) {
         return word;

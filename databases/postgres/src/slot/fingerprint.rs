@@ -81,11 +81,27 @@ impl Fingerprint {
         self.columns.keys().copied().collect()
     }
 
-    /// Whether an earlier release has copied all these columns.
+    /// The covered columns, unless the consumer must show later ones too.
+    pub(super) fn list(&self) -> Option<BTreeSet<u16>> {
+        self.dropped.is_none().then(|| self.numbers())
+    }
+
+    /// The columns that a release without lists has copied.
     ///
-    /// Accepted columns do not count, because a consumer without a list may have hidden their values.
-    pub(super) fn has_inherited(&self, numbers: &BTreeSet<u16>) -> bool {
-        self.origin == Origin::Converted && numbers.is_subset(&(&self.numbers() - &self.accepted))
+    /// Accepted columns do not count, because a consumer of 5c449302 may have hidden their values.
+    pub(super) fn inherited(&self) -> Option<BTreeSet<u16>> {
+        (self.origin == Origin::Converted).then(|| &self.numbers() - &self.accepted)
+    }
+
+    /// If a covered column is gone, or has another name or type, returns the covered columns that are still the same.
+    pub(super) fn intact(&self, table: &Today) -> Option<BTreeSet<u16>> {
+        let is_same = |column: &&Column| {
+            let covered = self.columns.get(&column.number);
+            covered.is_some_and(|(hash, _)| *hash == column.hash)
+        };
+        let same = table.columns.iter().filter(is_same);
+        let same = BTreeSet::from_iter(same.map(|column| column.number));
+        (same.len() < self.columns.len()).then_some(same)
     }
 
     /// Covers the same columns as they are in `table`.
@@ -106,24 +122,18 @@ impl Fingerprint {
         if self.origin == Origin::Relisted {
             return Err(Difference::List);
         }
-        let mut is_altered = false;
-        for (number, (hash, xmin)) in &self.columns {
-            let column = table.columns.iter().find(|column| column.number == *number);
-            let Some(column) = column.filter(|column| column.hash == *hash) else {
-                return Err(Difference::Columns);
-            };
-            is_altered |= column.xmin != *xmin;
-        }
-        if self
-            .dropped
-            .is_some_and(|count| count != table.dropped.len())
-        {
+        let dropped = table.dropped.len();
+        if self.intact(table).is_some() || self.dropped.is_some_and(|count| count != dropped) {
             return Err(Difference::Columns);
         }
         if !self.labels.is_subset(&table.labels()) {
             return Err(Difference::Labels);
         }
-        if is_altered && self.file != table.file {
+        let is_altered = |column: &Column| {
+            let covered = self.columns.get(&column.number);
+            covered.is_some_and(|(_, xmin)| *xmin != column.xmin)
+        };
+        if self.file != table.file && table.columns.iter().any(is_altered) {
             return Err(Difference::Rewrite);
         }
         // A new partition changes no loaded row.

@@ -3,7 +3,7 @@
 //! A deployment runs `install` unattended, and consumers no longer stop afterwards. Its failure is then the only sign of the gap.
 
 use super::difference::for_shell;
-use super::state::{NO_RECORD, SlotName, State, missed};
+use super::state::{LISTS_REMINDER, LOST_COMMENT, NO_RECORD, SlotName, State, missed};
 use crate::catalog::table::Table;
 use crate::error::Error;
 
@@ -18,7 +18,7 @@ pub(super) fn causes(earlier: &State) -> Vec<String> {
     }
     if earlier.slot.is_some() && publication.record().is_none() {
         causes.push(format!(
-            "{NO_RECORD}. It has lost any changes from while it had no publication. If it had a state, --state must be given again"
+            "{NO_RECORD}. It has lost any changes from while it had no publication. {LOST_COMMENT}"
         ));
     }
     causes
@@ -60,9 +60,8 @@ pub(super) fn report(
     // Only the user may add such a table, because its column list is gone too.
     for table in gone {
         sentences.push(format!(
-            "Table {table} is no longer in the slot: if it should return, run `kvwatch install URL --slot {name} --table {}`{}",
-            for_shell(&table),
-            publication.lists_reminder()
+            "Table {table} is no longer in the slot: if it should return, run `kvwatch install URL --slot {name} --table {}`{LISTS_REMINDER}",
+            for_shell(&table)
         ));
     }
     Err(missed(name, sentences.join(". ")))

@@ -5,14 +5,23 @@
 //! If the names are as many as the candidates, their order pairs them.
 //!
 //! Any other column counts by its name, and so does a dropped one. The catalog cannot tell a reused name from a harmless migration,
-//! such as a drop and an add that change a type. The exception is a name whose column of today certainly is elsewhere in the change.
+//! such as a drop and an add that change a type. A consumer that hides columns must not guess for a shown column that is *in doubt*:
+//!
+//! - The column has a pair, and another column of the change has its name, as after `DROP ssn` and `RENAME masked TO ssn`.
+//! - The column has no pair, a dropped or hidden column is among the candidates, and the names have changed. On PostgreSQL 15.20,
+//!   a change of type renews the `xmin` of all later columns, so even a column that was dropped years ago becomes a candidate.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use super::access::{Access, CurrentColumn};
+use crate::catalog::choice::Columns;
 
 /// `None` is a dropped column.
 type Candidate<'a> = Option<&'a CurrentColumn>;
+
+/// The positions that each column in doubt may have in a change, by the column's number.
+pub(super) type Doubts = BTreeMap<u16, Range<usize>>;
 
 #[derive(Clone)]
 pub(super) enum Identity<'a> {
@@ -28,11 +37,6 @@ impl Identity<'_> {
         matches!(self, Self::Certain(own) if own.number == column.number)
     }
 
-    /// Whether its name has passed to another column, as after `DROP ssn` and `RENAME masked TO ssn`. Its value may be a secret.
-    pub(super) fn is_replaced(&self) -> bool {
-        matches!(self, Self::Replaced)
-    }
-
     /// Whether the role may read the column. `None` if it may have been hidden.
     pub(super) fn is_readable(&self, name: &str, access: &Access) -> Option<bool> {
         match (self, access.column(name)) {
@@ -43,10 +47,16 @@ impl Identity<'_> {
     }
 }
 
-pub(super) fn identify<'a>(access: &'a Access, names: &[&str]) -> Vec<Identity<'a>> {
+pub(super) fn identify<'a>(
+    access: &'a Access,
+    chosen: &Columns,
+    names: &[&str],
+) -> (Vec<Identity<'a>>, Doubts) {
+    let mut doubts = Doubts::new();
     if access.is_replaced {
-        return vec![Identity::ByName; names.len()];
+        return (vec![Identity::ByName; names.len()], doubts);
     }
+    let shows = |column: &CurrentColumn| access.shows(column, chosen);
     let mut candidates: BTreeMap<u16, Candidate<'a>> = access.unsettled().collect();
     let settled = |name: &&str| access.column(name).filter(|column| column.is_settled);
     let anchors = names.iter().filter_map(settled).map(Some).chain([None]);
@@ -58,18 +68,64 @@ pub(super) fn identify<'a>(access: &'a Access, names: &[&str]) -> Vec<Identity<'
             identities
                 .extend(paired.map(|column| column.map_or(Identity::ByName, Identity::Certain)));
         } else {
+            let candidates = candidates.into_values().collect();
+            doubts.extend(find_doubts(open, identities.len(), candidates, shows));
             identities.extend(open.iter().map(|_| Identity::ByName));
         }
         identities.extend(anchor.map(Identity::Certain));
         candidates = later;
     }
     for (position, name) in names.iter().enumerate() {
-        let is_elsewhere = |named| identities.iter().any(|other| other.is_certainly(named));
-        if matches!(identities[position], Identity::ByName)
-            && access.column(name).is_some_and(is_elsewhere)
+        let (Identity::ByName, Some(named)) = (&identities[position], access.column(name)) else {
+            continue;
+        };
+        if let Some(pair) = identities
+            .iter()
+            .position(|other| other.is_certainly(named))
         {
             identities[position] = Identity::Replaced;
+            doubts.extend(shows(named).then_some((named.number, pair..pair + 1)));
         }
     }
-    identities
+    (identities, doubts)
+}
+
+/// Finds the shown `candidates` that are in doubt among the `open` names, which begin at position `start` of the change.
+fn find_doubts(
+    open: &[&str],
+    start: usize,
+    mut candidates: Vec<Candidate<'_>>,
+    shows: impl Fn(&CurrentColumn) -> bool,
+) -> Doubts {
+    let mut doubts = Doubts::new();
+    if candidates.iter().all(|column| column.is_some_and(&shows)) {
+        return doubts;
+    }
+    // The stream may or may not have a generated or unpublished column.
+    candidates.retain(|column| {
+        column.is_none_or(|column| {
+            (column.is_published && !column.is_generated) || open.contains(&&*column.name)
+        })
+    });
+    // Each change from after the migration has today's names, and must not stop the consumer.
+    let today = Vec::from_iter(candidates.iter().flatten().map(|column| &*column.name));
+    if today.starts_with(open) {
+        return doubts;
+    }
+    // A change that has a column also has each live column before it, and any number of the dropped ones.
+    let mut first = 0;
+    for (last, column) in candidates.iter().enumerate() {
+        let Some(column) = column else { continue };
+        let is_in_place = first == last && open.get(first) == Some(&&*column.name);
+        let is_new = first >= open.len() && !open.contains(&&*column.name);
+        // The stream flags the columns of a key.
+        if shows(column) && column.in_key.is_none() && !is_in_place && !is_new {
+            // Each later name needs a later candidate.
+            let lowest = first.max((open.len() + last).saturating_sub(candidates.len()));
+            let end = open.len().min(last + 1);
+            doubts.insert(column.number, start + lowest..start + end);
+        }
+        first += 1;
+    }
+    doubts
 }

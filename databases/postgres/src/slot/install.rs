@@ -34,7 +34,6 @@ use crate::upkeep::{LOCK_TIMEOUT, publication_options, publish};
 use crate::warning::warn_once;
 
 const INSUFFICIENT_PRIVILEGE: &str = "42501";
-const NO_LISTS: &str = "a slot without a state records no columns: give --columns only to its consumer, or add --state";
 const EXPLAIN_AFTER: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, Default)]
@@ -76,12 +75,10 @@ pub(super) async fn install(plan: Plan, name: SlotName, wishes: Wishes) -> Resul
             .any(|name| plan.qualify(name) == table.name)
     };
     let partial = Vec::from_iter(new_tables.iter().filter(is_named).map(|table| table.oid));
-    let mut lists = Lists::new();
-    if wishes.wants_state || earlier.order() != Order::Never {
+    let has_state = wishes.wants_state || earlier.order() != Order::Never;
+    let lists = lists::find(&plan, &new_tables, &wishes.lists, &earlier, has_state);
+    if has_state || !lists.is_empty() {
         plan.require_single_lists()?;
-        lists = lists::find(&plan, &new_tables, &wishes.lists, &earlier);
-    } else if !wishes.lists.is_empty() {
-        return Err(Error::invalid(NO_LISTS));
     }
     new_tables.retain(|table| {
         earlier
@@ -146,7 +143,11 @@ impl Installer {
                 // The slot lacks the earlier changes of open transactions to new tables. An interrupted `install` may have added them.
                 explain_wait(wait_for_writers(&mut self.db)).await?;
             }
-            if !self.orders_load && !gap::causes(&self.earlier).is_empty() {
+            // With a load, its order brings the record. Only a missing record cannot wait for that, because the lists come first.
+            let earlier = self.earlier.publication.as_ref();
+            if self.orders_load && earlier.and_then(Publication::record).is_none() {
+                self.record(Some(Order::Owed)).await?;
+            } else if !self.orders_load && !gap::causes(&self.earlier).is_empty() {
                 self.record(None).await?;
             }
         }
@@ -395,9 +396,8 @@ impl Installer {
             );
         }
         let is_recorded = |(oid, list): (&u32, &Option<_>)| {
-            publication.record().is_some_and(|record| {
-                record.has_stated_columns(*oid) && record.lists.get(oid) == list.as_ref()
-            })
+            let record = publication.record();
+            record.is_some_and(|record| record.lists.get(oid) == list.as_ref())
         };
         if !self.lists.iter().all(is_recorded) {
             return Err(

@@ -1,31 +1,43 @@
-//! The lists of `install --slot --columns`, which tell the record the columns that the consumer shows.
+//! The lists of `install --slot --columns`, and the rule that a consumer shows exactly the recorded columns, or stops.
 //!
-//! A list hides nothing, because `remove --slot` and `pg_upgrade` discard it. It has the numbers of columns, so that no other
-//! column can take the place of a listed one.
+//! A consumer that delivered other columns would leave a wrong copy, and nothing in the catalog would show that afterwards.
+//! Without a list, a slot with a state expects all columns, including later ones. A slot without a state then expects nothing.
+//!
+//! A list hides nothing, because `remove --slot` discards it. It has the numbers of columns, so that no other column can take the
+//! place of a listed one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::difference::{quote, with_schema};
+use super::access::{Access, CurrentColumn, Subject};
+use super::difference::{Difference, columns_flag, load_flags};
 use super::state::{Publication, SlotName, State};
 use crate::catalog::choice::Columns;
 use crate::catalog::name::Name;
 use crate::catalog::table::Table;
+use crate::error::Error;
 use crate::plan::Plan;
 
 /// The list to record for each table, by its oid. `None` clears it.
 pub(super) type Lists = BTreeMap<u32, Option<BTreeSet<u16>>>;
 
-/// Finds the chosen columns of the plan's `tables`. Only a `replaced` table loses a list that the record has.
+/// Finds the chosen columns of the `replaced` tables, and with a state also those of each table that has no list.
 ///
-/// A program that calls `install` at each start must not accept a secret that has taken a chosen name.
-pub(super) fn find(plan: &Plan, tables: &[Table], replaced: &[Name], state: &State) -> Lists {
+/// Other lists stay, because a program that calls `install` at each start must not accept a secret that has taken a chosen name.
+pub(super) fn find(
+    plan: &Plan,
+    tables: &[Table],
+    replaced: &[Name],
+    state: &State,
+    has_state: bool,
+) -> Lists {
     let record = state.publication.as_ref().and_then(Publication::record);
     let mut lists = Lists::new();
     for (table, choice) in tables.iter().zip(&plan.tables) {
-        let has_list = record.is_some_and(|record| record.lists.contains_key(&table.oid));
+        let recorded = record.and_then(|record| record.lists.get(&table.oid));
+        let needs_list = has_state && recorded.is_none_or(BTreeSet::is_empty);
         let is_chosen = choice.columns != Columns::All;
         let is_replaced = replaced.iter().any(|name| plan.qualify(name) == table.name);
-        if is_replaced || (is_chosen && !has_list) {
+        if is_replaced || (is_chosen && needs_list) {
             let numbers = table.columns.iter().map(|column| column.number);
             lists.insert(table.oid, is_chosen.then(|| numbers.collect()));
         }
@@ -33,53 +45,119 @@ pub(super) fn find(plan: &Plan, tables: &[Table], replaced: &[Name], state: &Sta
     lists
 }
 
-/// The list that the record has for a table.
-pub(super) struct RecordedList {
-    pub(super) numbers: BTreeSet<u16>,
-    /// Whether the table was renamed since its load, so that only a load of all tables can follow a new list.
-    pub(super) is_renamed: bool,
+/// The columns that the record expects of a table, by their numbers.
+#[derive(Default)]
+pub(super) struct Expected {
+    /// `None` stands for all columns, including later ones.
+    list: Option<BTreeSet<u16>>,
+    /// If a loaded column was dropped, was renamed or has another type: the loaded columns that are still the same.
+    intact: Option<BTreeSet<u16>>,
+    /// A first list of these columns needs no load.
+    inherited: BTreeSet<u16>,
+    /// The flags of the load that another list needs. Empty without a state.
+    load_flags: String,
 }
 
-/// The columns of a table that a consumer shows.
-pub(super) struct Shown<'a> {
-    pub(super) table: &'a Name,
-    pub(super) names: Vec<&'a str>,
-    /// Whether it would also show any new column.
-    pub(super) is_all: bool,
+impl Expected {
+    /// Returns the expectation for each table that has a load or a list, by the table's oid.
+    pub(super) fn find_all(publication: &Publication) -> BTreeMap<u32, Self> {
+        let mut all = BTreeMap::<u32, Self>::new();
+        let Some(record) = publication.record() else {
+            return all;
+        };
+        for member in &publication.members {
+            if let Some(table) = publication.tables.get(&member.oid) {
+                let expected = all.entry(member.oid).or_default();
+                let matching = record.matching(table);
+                expected.load_flags = load_flags(&member.name(), matching == Err(Difference::Name));
+                expected.inherited = record.inherited(table);
+                let stored = record.fingerprints.get(&table.membership);
+                if let Some(fingerprint) = stored.or(matching.as_ref().ok()) {
+                    // A record up to version 3 has no lists, but may say which columns its consumer has shown.
+                    expected.list = fingerprint.list();
+                    expected.intact = fingerprint.intact(table);
+                }
+            }
+            if let Some(list) = record.lists.get(&member.oid) {
+                all.entry(member.oid).or_default().list = Some(list.clone());
+            }
+        }
+        all
+    }
+
+    /// Fails unless the consumer shows exactly these columns. The error has a command that lets it continue.
+    pub(super) fn require(
+        &self,
+        access: &Access,
+        table: &Subject<'_>,
+        slot: &SlotName,
+    ) -> Result<(), Error> {
+        let list = self.list.as_ref();
+        let columns = access.published();
+        let (mut shown, mut missing): (Vec<_>, Vec<_>) =
+            columns.partition(|column| access.shows(column, table.chosen));
+        missing.retain(|column| list.is_some() && !lacks(list, column));
+        let unlisted = shown.iter().copied().find(|column| lacks(list, column));
+        let shows_all = access.shows_all(table.chosen);
+        let needs_list = list.is_none() && !shows_all;
+        // Without any right to the table, a consumer stops at its next change, and prints the missing grant.
+        if shown.is_empty() || (unlisted.is_none() && missing.is_empty() && !needs_list) {
+            return Ok(());
+        }
+
+        let trusted = self.trusted(&shown);
+        // A grant follows its column, and no choice hides the primary key.
+        let is_usurper = |column: &&CurrentColumn| {
+            *table.chosen != Columns::All && !access.is_primary(column) && lacks(trusted, column)
+        };
+        let cause = if let Some(CurrentColumn { name, .. }) = shown.iter().copied().find(is_usurper)
+        {
+            shown.retain(|column| !is_usurper(column));
+            // The command keeps a listed column under its new name.
+            shown.extend(missing.iter().filter(|column| column.is_shown()));
+            format!(
+                "the consumer would show column {name:?}, which may be a secret that has taken a chosen name. This command leaves \
+                 it out, so add the name only if it is no secret. Give the consumer the same --columns, and run"
+            )
+        } else if let Some(CurrentColumn { name, .. }) = unlisted {
+            format!(
+                "the consumer would show column {name:?}, which the slot's list lacks. Hide it with the consumer's --columns or \
+                 grants, or if it is no secret, run"
+            )
+        } else if let Some(CurrentColumn { name, .. }) = missing.first() {
+            format!(
+                "the consumer hides column {name:?}, which the slot's list has. Show it with the consumer's --columns and grants, \
+                 or if it should stay hidden, run"
+            )
+        } else {
+            "the consumer has --columns or column grants, so a slot with a state needs a list of its columns. Run".to_owned()
+        };
+        let mut names = Vec::from_iter(shown.iter().map(|column| &*column.name));
+        let is_inherited = |column: &&CurrentColumn| self.inherited.contains(&column.number);
+        let mut load = &*self.load_flags;
+        if shows_all {
+            names = vec!["*"];
+        } else if shown.iter().all(is_inherited) {
+            load = "";
+        }
+        let columns = columns_flag(table.name, &names);
+        Err(Error::Table {
+            table: table.name.to_string(),
+            reason: format!("{cause} `kvwatch install URL --slot {slot} {columns}{load}`"),
+        })
+    }
+
+    /// If a recorded column may have lost its name to a secret, returns the columns that certainly are no such secret.
+    fn trusted(&self, shown: &[&CurrentColumn]) -> Option<&BTreeSet<u16>> {
+        let Some(list) = &self.list else {
+            return self.intact.as_ref();
+        };
+        let is_shown = |number: &u16| shown.iter().any(|column| column.number == *number);
+        (self.intact.is_some() || !list.iter().all(is_shown)).then_some(list)
+    }
 }
 
-impl Shown<'_> {
-    /// Says that the record disagrees about a `column`, and how to record these columns.
-    pub(super) fn advice(&self, column: &str, slot: &SlotName, load_flags: &str) -> String {
-        let Self { table, names, .. } = self;
-        let (cause, condition, remedy) = if names.contains(&column) {
-            (
-                "would show",
-                "the consumer may show what that column holds now, even if a migration has reused its name",
-                "hide it",
-            )
-        } else {
-            (
-                "hides",
-                "that is intended",
-                "show it. Rows that were delivered without its value need a load",
-            )
-        };
-        format!(
-            "the consumer {cause} column {column:?} of table {table}, unlike the slot's record. If {condition}, run `{}`. \
-             Otherwise, change the consumer's --columns or grants to {remedy}",
-            self.command(slot, load_flags)
-        )
-    }
-
-    /// The command that records these columns. It ends with `load_flags`.
-    pub(super) fn command(&self, slot: &SlotName, load_flags: &str) -> String {
-        let names = if self.is_all {
-            "*"
-        } else {
-            &self.names.join(",")
-        };
-        let list = quote(format!("{}={names}", with_schema(self.table)));
-        format!("kvwatch install URL --slot {slot} --columns {list}{load_flags}")
-    }
+/// Whether there is a set of `numbers`, and it leaves out this column.
+fn lacks(numbers: Option<&BTreeSet<u16>>, column: &CurrentColumn) -> bool {
+    numbers.is_some_and(|numbers| !numbers.contains(&column.number))
 }

@@ -73,10 +73,6 @@ pub(super) struct Load {
     phase: Phase,
     /// The slot's position at the start of the connection.
     start: u64,
-    /// The stream has passed each order up to this position.
-    ///
-    /// The stream delivers an order only at its commit, so a change can have a higher position than an order and still arrive first.
-    pub(super) passed_orders: u64,
     /// The position that the slot must not pass.
     hold: Option<u64>,
 }
@@ -86,7 +82,6 @@ impl Load {
         Self {
             phase: Phase::Idle,
             start,
-            passed_orders: start,
             hold: None,
         }
     }
@@ -97,18 +92,6 @@ impl Load {
             self.phase,
             Phase::Idle | Phase::Delivered { next: None, .. }
         )
-    }
-
-    /// Whether the open load has yet to truncate this table.
-    pub(super) fn is_queued(&self, table: u32) -> bool {
-        match &self.phase {
-            Phase::Idle | Phase::Delivered { next: None, .. } => false,
-            Phase::Delivered {
-                next: Some(cursor), ..
-            }
-            | Phase::Confirmed(cursor)
-            | Phase::Requested(_, cursor) => cursor.queued.contains(&table),
-        }
     }
 
     /// Whether to follow the cursor of the message at `position`, in the transaction with this `commit`.

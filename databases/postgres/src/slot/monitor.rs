@@ -47,7 +47,7 @@ impl SlotMonitor {
         metrics.heard.is_stale() || metrics.standby_wait.is_some_and(|wait| wait.is_stale())
     }
 
-    /// Describes each table whose copy may be wrong, because of a migration or a hidden column, with the command that loads it again.
+    /// Describes each table whose copy may be wrong, because of a migration, with the command that loads it again.
     ///
     /// A copy may be wrong until the owner orders those loads. Changes keep arriving meanwhile. This is checked each second.
     #[must_use]

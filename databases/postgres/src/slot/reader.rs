@@ -9,7 +9,7 @@
 //! A read keeps about [`READ_BYTES`]. The server can limit only the number of rows, so the reader estimates that number from
 //! the sizes of earlier rows.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 
 use bytes::Bytes;
 use kvwatch::mirror::pack;
@@ -56,8 +56,6 @@ pub(super) struct Found {
     pub(super) bytes: usize,
     /// The start of the next page. `None` at the end of the table.
     pub(super) next: Option<Cursor>,
-    /// The numbers of the columns that the rows leave out.
-    pub(super) hidden: BTreeSet<u16>,
 }
 
 /// The readers of all tables, by their oids.
@@ -229,8 +227,7 @@ impl TableReader {
             Job::Lookup(keys) if keys[0].len() != table.shape.key.len() => skip_stale_key(member),
             Job::Lookup(keys) => table.lookup(keys).await?,
         };
-        let hidden = grant.hidden();
-        Ok(Some(Found { hidden, ..found }))
+        Ok(Some(found))
     }
 }
 

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::difference::Difference;
 use super::fingerprint::{Fingerprint, Origin};
 use super::structure::Structure;
-use super::today::{Column, Today};
+use super::today::Today;
 use crate::catalog::PREAMBLE;
 use crate::catalog::key::{Preference, key_index};
 use crate::catalog::table::number;
@@ -26,6 +26,10 @@ use crate::error::Error;
 use crate::follow::read::END_OF_LOG;
 
 const VERSION: u64 = 4;
+
+/// These surround the name of a slot in that of its publication. Earlier releases drop what starts with `kvwatch_`.
+pub(super) const BEFORE: &str = "slot_";
+pub(super) const AFTER: &str = "_kvwatch";
 
 /// Begins a transaction that writes the record. With a stricter default, it would miss an order from before its lock.
 pub(super) const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED;";
@@ -76,15 +80,12 @@ pub(super) struct Record {
     /// The fingerprint of each loaded table, by its membership.
     #[serde(default)]
     pub(super) fingerprints: BTreeMap<u32, Fingerprint>,
-    /// The numbers of the columns that the consumer shows, by the table's oid. Without a list, it shows all.
+    /// The numbers of the columns that the consumer [must show](super::lists), by the table's oid.
+    ///
+    /// A list keeps a dropped column, whose name a secret may take. After a restore, an empty list stops each consumer.
     #[serde(default)]
     pub(super) lists: BTreeMap<u32, BTreeSet<u16>>,
-    /// The oids of the tables for which `install --columns` has ever named all columns, as `*`.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    starred: BTreeSet<u32>,
-    /// The numbers of the expected columns that delivered rows have lacked since the table's load, by its membership.
-    ///
-    /// They are no part of the fingerprint, because a concurrent renewal would overwrite them there.
+    /// The numbers of the columns that a consumer of 5c449302 has left out since the table's load, by its membership.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     omitted: BTreeMap<u32, BTreeSet<u16>>,
     /// Stands in for a missing fingerprint, by the table's membership. A record of 162b1c42 has neither.
@@ -147,45 +148,20 @@ impl Record {
             Err(difference) => return Some(difference),
         };
         // The first list after an upgrade can leave out an omitted column without a load.
-        let is_missing = |column: &&Column| {
-            self.is_omitted(table, column.number) && fingerprint.expects(column.number)
-        };
-        if let Some(column) = table.columns.iter().find(is_missing) {
-            return Some(Difference::Omitted(column.name.clone()));
+        let omitted = self.omitted.get(&table.membership);
+        if omitted.is_some_and(|omitted| omitted.iter().any(|number| fingerprint.expects(*number)))
+        {
+            return Some(Difference::Columns);
         }
         let name = fingerprint.new_columns(table).first()?.name.clone();
         Some(Difference::NewColumn(name))
     }
 
-    /// Returns a test of whether a consumer must show the column with a given number.
-    pub(super) fn expectation(&self, table: &Today) -> impl Fn(u16) -> bool + use<> {
+    /// The columns that the consumer of a release without lists has shown. A first list of those needs no load.
+    pub(super) fn inherited(&self, table: &Today) -> BTreeSet<u16> {
         let matching = self.matching(table).ok();
-        let list = self.lists.get(&table.oid).cloned();
-        move |number| match &matching {
-            Some(fingerprint) => fingerprint.expects(number),
-            None => list.as_ref().is_none_or(|list| list.contains(&number)),
-        }
-    }
-
-    pub(super) fn is_omitted(&self, table: &Today, number: u16) -> bool {
-        let omitted = self.omitted.get(&table.membership);
-        omitted.is_some_and(|omitted| omitted.contains(&number))
-    }
-
-    pub(super) fn add_omission(&mut self, table: &Today, number: u16) {
-        let omitted = self.omitted.entry(table.membership).or_default();
-        omitted.insert(number);
-    }
-
-    pub(super) fn remove_omission(&mut self, table: &Today, number: u16) {
-        if let Some(omitted) = self.omitted.get_mut(&table.membership) {
-            omitted.remove(&number);
-        }
-    }
-
-    /// Whether `install --columns` has stated the columns that the consumer shows of the table with this `oid`.
-    pub(super) fn has_stated_columns(&self, oid: u32) -> bool {
-        self.lists.contains_key(&oid) || self.starred.contains(&oid)
+        let inherited = matching.and_then(|fingerprint| fingerprint.inherited());
+        inherited.unwrap_or_default()
     }
 
     /// The position of the newest order that includes a table.
@@ -215,11 +191,8 @@ impl Record {
         publication: &str,
         order: Option<Order>,
     ) -> Result<(), Error> {
+        lock(db, publication).await?;
         let mut record = Self::renewed(db, publication).await?;
-        if order.unwrap_or(record.order()) != Order::Never {
-            lock(db, publication).await?;
-            record = Self::renewed(db, publication).await?;
-        }
         if let Some(order) = order {
             (record.has_state, record.load) = match order {
                 Order::Never => (false, None),
@@ -273,49 +246,38 @@ impl Record {
     }
 
     fn note_load(&mut self, table: &Today) {
-        // A list that still had a dropped column would differ from the next `--columns`.
-        if let Some(list) = self.lists.get_mut(&table.oid) {
-            *list = &*list & &table.numbers();
-        }
         let fingerprint = Fingerprint::new(table, self.lists.get(&table.oid), Origin::Load);
         self.fingerprints.insert(table.membership, fingerprint);
         self.loaded.insert(table.membership, table.key.clone());
         self.omitted.remove(&table.membership);
     }
 
-    /// Sets or clears the list of the table with this oid. A loaded `table` then [usually](Self::takes_list_without_load) needs a load.
+    /// Sets or clears the list of the table with this oid. A loaded `table` then [usually](Self::inherited) needs a load.
     pub(super) fn set_list(
         &mut self,
         oid: u32,
         list: Option<&BTreeSet<u16>>,
         table: Option<&Today>,
     ) {
-        if list.is_none() {
-            self.starred.insert(oid);
-        }
-        if self.lists.get(&oid) == list {
+        let earlier = match list {
+            Some(list) => self.lists.insert(oid, list.clone()),
+            None => self.lists.remove(&oid),
+        };
+        let Some(table) = table else {
+            return;
+        };
+        // The fingerprint already judges a listed column that was dropped.
+        let live = |list: &BTreeSet<u16>| list & &table.numbers();
+        if earlier.as_ref().map(live) == list.map(live) {
             return;
         }
-        if let Some(table) = table {
-            let origin = if list.is_some_and(|list| self.takes_list_without_load(table, list)) {
-                Origin::Load
-            } else {
-                Origin::Relisted
-            };
-            let fingerprint = Fingerprint::new(table, list, origin);
-            self.fingerprints.insert(table.membership, fingerprint);
-        }
-        if let Some(list) = list {
-            self.lists.insert(oid, list.clone());
+        let origin = if list.is_some_and(|list| list.is_subset(&self.inherited(table))) {
+            Origin::Load
         } else {
-            self.lists.remove(&oid);
-        }
-    }
-
-    /// Whether a list needs no load, because it only names the columns that the consumer of an earlier release has shown.
-    pub(super) fn takes_list_without_load(&self, table: &Today, list: &BTreeSet<u16>) -> bool {
-        self.matching(table)
-            .is_ok_and(|fingerprint| fingerprint.has_inherited(list))
+            Origin::Relisted
+        };
+        let fingerprint = Fingerprint::new(table, list, origin);
+        self.fingerprints.insert(table.membership, fingerprint);
     }
 
     pub(super) fn raise_version(&mut self) {
@@ -380,7 +342,6 @@ impl Record {
             .retain(|membership, _| current.tables.contains_key(membership));
         let is_member = |table: &u32| current.oids.values().any(|oid| oid == table);
         stored.lists.retain(|table, _| is_member(table));
-        stored.starred.retain(is_member);
         Ok(Self {
             xmin: current.xmin,
             tables: current.tables,
@@ -393,18 +354,45 @@ impl Record {
     /// Returns the record of the publication as it is now, and the stored one.
     async fn read(db: &mut Connection, publication: &str) -> Result<(Self, Option<Self>), Error> {
         let sql = format!(
-            "SELECT ({}), obj_description(oid, 'pg_publication') FROM pg_publication WHERE pubname = '{publication}'",
+            "SELECT ({}), obj_description(oid, 'pg_publication'),
+                EXISTS(SELECT FROM pg_replication_slots WHERE concat('{BEFORE}', slot_name, '{AFTER}') = pubname)
+            FROM pg_publication WHERE pubname = '{publication}'",
             Self::query(publication)
         );
-        let [current, comment] = db
+        let [current, comment, has_slot] = db
             .query(&sql)
             .await?
             .pop()
             .ok_or_else(Error::schema_changed)?;
-        let current = Self::parse(&current).ok_or_else(Error::malformed)?;
-        let stored =
-            Self::parse(&comment).filter(|stored| stored.publication == current.publication);
-        Ok((current, stored))
+        let mut current = Self::parse(&current).ok_or_else(Error::malformed)?;
+        let Some(stored) = Self::parse(&comment) else {
+            return Ok((current, None));
+        };
+        // A restore into a new cluster can repeat the publication's oid, but it brings no slot.
+        if stored.publication == current.publication
+            && (has_slot == "t" || stored.xmin == current.xmin)
+        {
+            return Ok((current, Some(stored)));
+        }
+        current.take_over(&stored);
+        Ok((current, None))
+    }
+
+    /// Keeps the facts that outlast a restore or `pg_upgrade`. A state then needs a new load.
+    ///
+    /// A dump renumbers tables and columns, so each table that had a list gets an empty one.
+    fn take_over(&mut self, earlier: &Self) {
+        self.has_state = earlier.has_state;
+        self.had_slot = earlier.had_slot;
+        // A table with an unknown name may be a listed one that was renamed since the last `install`.
+        let mut unlisted = earlier.oids.clone();
+        unlisted.retain(|_, oid| !earlier.lists.contains_key(oid));
+        let unlisted = Vec::from_iter(unlisted.keys().filter_map(|key| earlier.tables.get(key)));
+        for (name, oid) in self.tables.values().zip(self.oids.values()) {
+            if !earlier.lists.is_empty() && !unlisted.contains(&name) {
+                self.lists.insert(*oid, BTreeSet::new());
+            }
+        }
     }
 }
 

@@ -21,7 +21,7 @@ use crate::warning::warn_once;
 /// The settings of a renewal's statements.
 pub(super) struct Limits {
     search: &'static str,
-    pub(super) write: &'static str,
+    write: &'static str,
 }
 
 impl Limits {
@@ -87,7 +87,7 @@ pub(super) async fn renew(
 }
 
 /// Whether a search proves that a column is `NULL` in every row. A time limit or a missing right can prevent that.
-pub(super) async fn is_empty(
+async fn is_empty(
     db: &mut Connection,
     table: &Name,
     column: &Column,
@@ -119,7 +119,7 @@ pub(super) async fn is_empty(
 /// The pace of a consumer's renewals. It tries at once after each migration or grant, and ever more rarely while the catalog stays the same.
 #[derive(Default)]
 pub(super) struct Pace {
-    /// The tables and the rights to them, at the last check.
+    /// The tables at the last check.
     catalog: BTreeMap<u32, Today>,
     /// The number of checks that have found this catalog.
     checks: u32,
@@ -130,15 +130,10 @@ impl Pace {
     pub(super) fn count_check(&mut self, publication: &Publication) -> bool {
         if publication.tables != self.catalog {
             self.catalog.clone_from(&publication.tables);
-            self.restart();
+            self.checks = 0;
         }
         self.checks = self.checks.wrapping_add(1);
         // A search delays the changes, and the server logs each refusal, so the pauses double up to about a minute.
         self.checks.is_power_of_two() || self.checks.is_multiple_of(64)
-    }
-
-    /// Makes the next check renew the record.
-    pub(super) fn restart(&mut self) {
-        self.checks = 0;
     }
 }

@@ -7,8 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::access::{Access, Subject};
 use super::chosen::{ChosenColumn, ChosenTable, FirstNumbers, FormerName, find_chosen};
-use super::difference::Difference;
-use super::lists::RecordedList;
+use super::lists::Expected;
 use super::state::{Publication, SlotName};
 use crate::catalog::choice::Columns;
 use crate::catalog::name::{Name, PUBLIC};
@@ -26,13 +25,6 @@ pub(super) struct Grant<'a> {
     pub(super) is_keyless: bool,
 }
 
-impl Grant<'_> {
-    /// The numbers of the columns that the consumer does not get.
-    pub(super) fn hidden(&self) -> BTreeSet<u16> {
-        self.access.hidden(self.chosen)
-    }
-}
-
 pub(super) struct Rights {
     slot: SlotName,
     chosen: Vec<ChosenTable>,
@@ -46,8 +38,8 @@ pub(super) struct Rights {
     keyless: Vec<u32>,
     /// Each name under which a table was installed, with the table's oid.
     installed_names: Vec<(u32, Name)>,
-    /// The record's lists of columns, by the oids of their tables.
-    lists: BTreeMap<u32, RecordedList>,
+    /// The columns that the record expects, by the oids of their tables.
+    expected: BTreeMap<u32, Expected>,
 }
 
 impl Rights {
@@ -70,7 +62,7 @@ impl Rights {
             covered: BTreeSet::new(),
             keyless: publication.keyless(),
             installed_names: installed_names(publication),
-            lists: lists_in(publication),
+            expected: Expected::find_all(publication),
         };
         for (oid, name) in &rights.members {
             rights.require_own_list(*oid, name)?;
@@ -87,14 +79,14 @@ impl Rights {
         Ok(rights)
     }
 
-    /// Fails if the consumer might show a column of a member that is meant to stay hidden.
+    /// Fails if the consumer might show a column of a member that is meant to stay hidden, or hide one that the record expects.
     fn check_shown(&self, access: &Access, table: &Subject<'_>) -> Result<(), Error> {
         access.check_lists(table)?;
         if let Some(chosen) = self.chosen(table.oid, table.name) {
             chosen.require_same_columns(table.oid, access, &self.first_numbers)?;
         }
-        match self.lists.get(&table.oid) {
-            Some(list) => access.require_listed(table, list, &self.slot),
+        match self.expected.get(&table.oid) {
+            Some(expected) => expected.require(access, table, &self.slot),
             None => Ok(()),
         }
     }
@@ -124,7 +116,7 @@ impl Rights {
         self.members = names_in(publication);
         self.keyless = publication.keyless();
         self.installed_names = installed_names(publication);
-        self.lists = lists_in(publication);
+        self.expected = Expected::find_all(publication);
     }
 
     pub(super) fn note_snapshot(&mut self) {
@@ -203,7 +195,7 @@ impl Rights {
         Subject { oid, name, chosen }
     }
 
-    pub(super) fn columns(&self, oid: u32, name: &Name) -> &Columns {
+    fn columns(&self, oid: u32, name: &Name) -> &Columns {
         if let Some(chosen) = self.chosen(oid, name) {
             return &chosen.columns;
         }
@@ -261,26 +253,6 @@ fn names_in(publication: &Publication) -> BTreeMap<u32, Name> {
         .iter()
         .map(|member| (member.oid, member.name()))
         .collect()
-}
-
-fn lists_in(publication: &Publication) -> BTreeMap<u32, RecordedList> {
-    let mut lists = BTreeMap::new();
-    for (oid, numbers) in publication
-        .record()
-        .into_iter()
-        .flat_map(|record| &record.lists)
-    {
-        let numbers = numbers.clone();
-        let is_renamed = publication.difference(*oid) == Some(Difference::Name);
-        lists.insert(
-            *oid,
-            RecordedList {
-                numbers,
-                is_renamed,
-            },
-        );
-    }
-    lists
 }
 
 fn installed_names(publication: &Publication) -> Vec<(u32, Name)> {

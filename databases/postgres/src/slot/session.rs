@@ -6,7 +6,6 @@
 
 mod rows;
 
-use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::mem;
 use std::sync::Arc;
@@ -23,9 +22,7 @@ use super::decoder::{Decoder, Described};
 use super::event::SlotEvent;
 use super::load::{Load, Request};
 use super::monitor::{Metrics, SlotMonitor};
-use super::omissions::Omissions;
 use super::outbox::{Batch, Outbox};
-use super::outdated;
 use super::reader::Reader;
 use super::record::Order;
 use super::renewal::Pace;
@@ -33,7 +30,6 @@ use super::retention::{after_freeing, free_log, warn_near_limit};
 use super::rights::Rights;
 use super::standby;
 use super::state::{SlotName, State, in_use, useless};
-use super::unlisted;
 use crate::catalog::PREAMBLE;
 use crate::catalog::obstacles;
 use crate::catalog::table::number;
@@ -59,18 +55,8 @@ pub(super) struct Options {
     pub(super) page_rows: usize,
     pub(super) former_names: Vec<FormerName>,
     pub(super) first_numbers: FirstNumbers,
-    /// The place at which an earlier consumer has stopped.
-    pub(super) stopped_at: Arc<Mutex<Option<Stop>>>,
-    pub(super) omissions: Omissions,
-}
-
-/// A part of the stream that a consumer must not deliver.
-#[derive(Clone, Debug)]
-pub(super) enum Stop {
-    /// A change of this table.
-    Change(Described),
-    /// A page of a load that includes the table with this oid.
-    Page { commit: u64, table: u32 },
+    /// The change at which an earlier consumer has stopped.
+    pub(super) stopped_at: Arc<Mutex<Option<Described>>>,
 }
 
 pub(super) struct Session {
@@ -93,14 +79,11 @@ pub(super) struct Session {
     load: Load,
     reader: Reader,
     pace: Pace,
-    omissions: Omissions,
     page_rows: usize,
     metrics: watch::Sender<Metrics>,
-    stopped_at: Arc<Mutex<Option<Stop>>>,
+    stopped_at: Arc<Mutex<Option<Described>>>,
     /// The request in the current transaction.
     request: Option<Request>,
-    /// The oid of a table and the numbers of its hidden columns, for each page and each new grant of the current transaction.
-    hidden: Vec<(u32, BTreeSet<u16>)>,
     outbox: Outbox,
     is_in_transaction: bool,
     /// Every commit before this position has become events.
@@ -134,22 +117,16 @@ impl Session {
         let mut rights = Rights::check(&mut db, &plan, names, numbers, publication, &name).await?;
         // Each attempt would repeat the lines before the stop which a load or a transaction keeps unconfirmed.
         let stopped_at = options.stopped_at.lock().clone();
-        match stopped_at {
-            Some(Stop::Change(table)) if table.commit >= slot.confirmed => {
-                let grant = rights.get(&mut db, table.oid, &table.relation.name).await?;
-                table.relation.shape(&grant)?;
-            }
-            Some(Stop::Page { commit, table }) if commit >= slot.confirmed => {
-                outdated::allow_load(&state, table, &name, &rights)?;
-            }
-            _ => {}
+        if let Some(table) = stopped_at.filter(|table| table.commit >= slot.confirmed) {
+            let grant = rights.get(&mut db, table.oid, &table.relation.name).await?;
+            table.relation.shape(&grant)?;
         }
         let [present] = db
             .query_one(&format!("{PREAMBLE} SELECT {END_OF_LOG}"))
             .await?;
         flush_log(&mut db, true).await?;
         let has_state = publication.order() != Order::Never;
-        let (stream, process, state) = start(&plan, &mut db, &name, &state, &rights).await?;
+        let (stream, process, state) = start(&plan, &mut db, &name, has_state).await?;
         let position = state.require_complete(&name)?.0.confirmed;
         let heard = Freshness::now().with_stale_after(plan.stale_after);
         let mut session = Self {
@@ -168,7 +145,6 @@ impl Session {
             load: Load::new(position),
             reader: Reader::default(),
             pace: Pace::default(),
-            omissions: options.omissions,
             page_rows: options.page_rows,
             metrics: watch::Sender::new(Metrics {
                 retained_bytes: slot.retained_bytes,
@@ -179,7 +155,6 @@ impl Session {
             }),
             stopped_at: options.stopped_at,
             request: None,
-            hidden: Vec::new(),
             outbox: Outbox::default(),
             is_in_transaction: false,
             passed: position,
@@ -358,16 +333,15 @@ impl Session {
                 self.is_in_transaction = true;
                 self.wait_until_visible(begin.xid).await?;
             }
-            Message::Commit { end, .. } => return self.end_transaction(end).await,
+            Message::Commit { end, .. } => self.end_transaction(end).await?,
             Message::Change(change) => {
                 let oid = change.oid;
                 if let Some(name) = self.decoder.ungranted(oid) {
                     let grant = self.rights.get(&mut self.db, oid, name).await?;
                     if let Err(error) = self.decoder.grant(oid, &grant) {
-                        *self.stopped_at.lock() = self.decoder.describe(oid).map(Stop::Change);
+                        *self.stopped_at.lock() = self.decoder.describe(oid);
                         return Ok(Some(error));
                     }
-                    self.hidden.push((oid, grant.hidden()));
                 }
                 let push = |event| self.outbox.push(event, size);
                 let incomplete = self.decoder.change(change, push)?;
@@ -400,17 +374,11 @@ impl Session {
         Ok(None)
     }
 
-    /// Returns the reason if the transaction requests a page that this consumer must not read.
-    async fn end_transaction(&mut self, end: u64) -> Result<Option<Error>, Error> {
-        if let Some(error) = self.refuse_page() {
-            return Ok(Some(error));
-        }
+    async fn end_transaction(&mut self, end: u64) -> Result<(), Error> {
         let ends_page = self.request.is_some();
         if let Some(request) = self.request.take() {
             self.push_page(request, end).await?;
         }
-        // This must precede the commit's event. Until that event is confirmed, a successor gets these rows again.
-        self.record_omissions().await?;
         if ends_page || self.decoder.count > 0 {
             let Begin { commit, time, .. } = self.decoder.transaction;
             self.outbox.push_commit(
@@ -425,7 +393,7 @@ impl Session {
         }
         self.is_in_transaction = false;
         self.pass(end);
-        Ok(None)
+        Ok(())
     }
 
     /// Notes a position of the stream, unless it is within a transaction.
@@ -473,10 +441,8 @@ async fn start(
     plan: &Plan,
     db: &mut Connection,
     name: &SlotName,
-    earlier: &State,
-    rights: &Rights,
+    has_state: bool,
 ) -> Result<(Connection, u32, State), Error> {
-    let has_state = earlier.order() != Order::Never;
     let (mut stream, process) = match prepare(&plan.config, db).await {
         Ok(prepared) => prepared,
         Err(error) => {
@@ -486,7 +452,6 @@ async fn start(
             )?));
         }
     };
-    unlisted::report(db, &mut stream, earlier, name, rights).await?;
     let start = format!(
         "START_REPLICATION SLOT \"{name}\" LOGICAL 0/0 (proto_version '1', publication_names '{}', messages '{has_state}')",
         name.publication()

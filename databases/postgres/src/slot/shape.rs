@@ -3,9 +3,9 @@
 use kvwatch_rows::encoding::{CellRef, print_column, table_prefix, write_cell};
 use serde::Deserialize;
 
-use super::access::{Access, CurrentColumn};
 use super::chosen::Place;
-use super::identity::{Identity, identify};
+use super::difference::columns_flag;
+use super::identity::{Doubts, Identity, identify};
 use super::rights::Grant;
 use crate::catalog::name::Name;
 use crate::encode::convert;
@@ -66,7 +66,7 @@ impl Relation {
         let flagged =
             Vec::from_iter((0..names.len()).filter(|position| self.columns[*position].is_flagged));
         let todays_key = access.find_key(&names);
-        let identities = self.identify(access, &names);
+        let (identities, doubts) = self.identify(grant, &names);
         let key = if self.identity == b'f' || flagged.is_empty() {
             todays_key.clone()
         } else {
@@ -83,16 +83,11 @@ impl Relation {
                 self.name
             ));
         }
-        if grant.named.is_empty() && !access.hides_nothing() {
-            // The rights to a dropped column are gone. Passing its value may leak, and leaving it out may lose a value.
-            for (name, identity) in names.iter().zip(&identities) {
-                let is_granted = access.column(name).is_some_and(CurrentColumn::is_shown);
-                if is_granted && identity.is_replaced() {
-                    return Err(self.explain_doubt(access, name, &names));
-                }
-            }
+        // The rights to a dropped column are gone. Passing its value may leak, and leaving it out may lose a value.
+        if grant.named.is_empty() && !access.hides_nothing() && !doubts.is_empty() {
+            return Err(self.ask_for_names(grant, &names, |number| doubts.contains_key(&number)));
         }
-        let mut shown = self.place_chosen(grant, &names, &identities)?;
+        let mut shown = self.place_chosen(grant, &names, &identities, &doubts)?;
         let mut positions = Vec::from_iter(shown.iter().map(|(position, _)| *position));
         let mut others = self.shown_by_name(grant, &names, &identities, todays_key.as_deref());
         others.retain(|position| !positions.contains(position));
@@ -116,16 +111,15 @@ impl Relation {
         })
     }
 
-    fn identify<'a>(&self, access: &'a Access, names: &[&str]) -> Vec<Identity<'a>> {
+    fn identify<'a>(&self, grant: &Grant<'a>, names: &[&str]) -> (Vec<Identity<'a>>, Doubts) {
         if !self.is_current {
-            return identify(access, names);
+            return identify(grant.access, grant.chosen, names);
         }
         let current = |name: &&str| {
-            access
-                .column(name)
-                .map_or(Identity::ByName, Identity::Certain)
+            let column = grant.access.column(name);
+            column.map_or(Identity::ByName, Identity::Certain)
         };
-        names.iter().map(current).collect()
+        (names.iter().map(current).collect(), Doubts::new())
     }
 
     fn shown_by_name(
@@ -169,6 +163,7 @@ impl Relation {
         grant: &Grant<'g>,
         names: &[&str],
         identities: &[Identity<'_>],
+        doubts: &Doubts,
     ) -> Result<Vec<(usize, &'g str)>, Error> {
         let mut places = Vec::new();
         for column in grant.named {
@@ -195,7 +190,7 @@ impl Relation {
                     self.name
                 ));
             }
-            match column.find(grant.access, grant.named, names, identities) {
+            match column.find(grant.access, grant.named, names, identities, doubts) {
                 Place::At(position) => places.push((position, name)),
                 Place::New => {}
                 Place::Revoked => warn_once(&format!(
@@ -214,40 +209,36 @@ impl Relation {
                      column out, or remove the former names that no longer apply. `{name}:={name}` prefers that name, whose value may be a \
                      hidden column's"
                 ))),
-                Place::Unknown => return Err(self.explain_doubt(grant.access, name, names)),
+                Place::Unknown => {
+                    let today = grant.access.column(name).map_or(column.number, |today| today.number);
+                    return Err(self.ask_for_names(grant, names, |number| number == today || doubts.contains_key(&number)));
+                }
             }
         }
         Ok(places)
     }
 
-    fn explain_doubt(&self, access: &Access, chosen: &str, names: &[&str]) -> Error {
-        let right = if access.hides_nothing() {
-            ""
-        } else {
-            ". A former name may need a role that reads all columns"
-        };
-        if !access.has_column(chosen) {
-            return self.unfit(format!(
-                "the chosen column {chosen:?} was renamed beside another migration: in the list of --columns, replace it by `NEW_NAME:={chosen}`{right}"
-            ));
+    /// Asks for the former names of all unclear columns at once. The message guesses none, because a namesake may be a secret.
+    fn ask_for_names(
+        &self,
+        grant: &Grant<'_>,
+        names: &[&str],
+        is_unclear: impl Fn(u16) -> bool,
+    ) -> Error {
+        let mut items = Vec::new();
+        for column in grant.access.stored() {
+            if is_unclear(column.number) {
+                items.push(format!("{}:=OLD_NAME", column.name));
+            } else if grant.access.shows(column, grant.chosen) {
+                items.push(column.name.clone());
+            }
         }
-        if names.contains(&chosen) {
-            return self.unfit(format!(
-                "in its next change, another column may have the name of the chosen column {chosen:?}. In the list of --columns, write \
-                 `{chosen}:=OLD_NAME` to pass today's column, which is among {names:?}, or `{chosen}:={chosen}` to pass the other \
-                 value, as after a change of type. If it must stay hidden, leave the column out \
-                 until the consumer has caught up. Keep the items that earlier changes have needed{right}"
-            ));
-        }
-        let gone = Vec::from_iter(names.iter().filter(|name| !access.has_column(name)));
-        let others = if gone.is_empty() {
-            format!("{names:?}")
-        } else {
-            format!("{gone:?}, which the table no longer has")
-        };
         self.unfit(format!(
-            "its next change lacks the chosen column {chosen:?}, and has {others}. In the list of --columns, replace it by \
-             `{chosen}:=OLD_NAME`, or by `{chosen}:=` if the column is new{right}"
+            "its next change has the columns {names:?}, and a migration has left it unclear which of them to show. Give the consumer \
+             `{}`. Replace each OLD_NAME by the name under which that change has the column's value, even if it is the same, or by \
+             nothing if the column is new. If a secret had the column's name and the consumer still stops, leave the column out until \
+             the consumer has caught up. Keep the former names that earlier changes have needed",
+            columns_flag(&self.name, &items)
         ))
     }
 

@@ -10,7 +10,7 @@ use postgres_protocol::escape::escape_literal;
 use serde::Deserialize;
 
 use super::difference::{Difference, for_shell, load_flags};
-use super::record::{Order, Record};
+use super::record::{AFTER, BEFORE, Order, Record};
 use super::today::Today;
 use crate::catalog::name::{Name, PUBLIC};
 use crate::catalog::obstacles::IS_SYNCHRONOUS;
@@ -19,13 +19,15 @@ use crate::catalog::{PREAMBLE, PREFIX};
 use crate::connection::wire::Connection;
 use crate::error::{Error, Obstacle};
 
-/// These surround the name of a slot in that of its publication. Earlier releases drop what starts with `kvwatch_`.
-const BEFORE: &str = "slot_";
-const AFTER: &str = "_kvwatch";
 const MAX_NAME: usize = 63 - BEFORE.len() - AFTER.len();
 
 pub(super) const NO_RECORD: &str =
     "its publication was created anew, as by pg_upgrade, or its comment was edited";
+pub(super) const LOST_COMMENT: &str =
+    "If the comment was edited or lost, give --state and --columns again if the slot had them";
+
+/// Follows a command that brings a table back, because a recorded list of columns belongs to the earlier table.
+pub(super) const LISTS_REMINDER: &str = ". If a table in that command had a list, add --columns TABLE=A,B with the columns that the consumer shows";
 
 /// A name that needs no quotes within a statement's text.
 #[derive(Clone, Debug)]
@@ -186,16 +188,15 @@ impl Publication {
         self.record.as_ref()
     }
 
-    /// Follows a command that brings a table back, because a recorded list of columns belongs to the earlier table.
-    pub(super) fn lists_reminder(&self) -> &'static str {
-        if self.order() == Order::Never {
-            return "";
-        }
-        ". If the consumer hides columns of a table in that command, add --columns TABLE=A,B with the columns that it shows"
-    }
-
+    /// After a restore or `pg_upgrade`, the comment still says that the slot had a state, which then needs a new load.
     pub(super) fn order(&self) -> Order {
-        self.record().map_or(Order::Never, Record::order)
+        if let Some(record) = self.record() {
+            return record.order();
+        }
+        match self.comment.as_deref().and_then(Record::parse) {
+            Some(earlier) if earlier.order() != Order::Never => Order::Owed,
+            _ => Order::Never,
+        }
     }
 
     /// The tables that were installed without a key.
@@ -438,7 +439,7 @@ impl State {
         Err(missed(
             name,
             format!(
-                "{NO_RECORD}. Run `kvwatch install URL --slot {name}`, with --state if it had one, to continue with the changes that the slot has"
+                "{NO_RECORD}. Run `kvwatch install URL --slot {name}` to continue with the changes that the slot has. {LOST_COMMENT}"
             ),
         ))
     }
@@ -475,7 +476,7 @@ impl State {
         let lists = if tables.is_empty() {
             ""
         } else {
-            publication.lists_reminder()
+            LISTS_REMINDER
         };
         let Some(slot) = &self.slot else {
             return Err(missed(

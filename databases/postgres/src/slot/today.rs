@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Deserialize;
 
 use crate::catalog::PREAMBLE;
-use crate::catalog::choice::Columns;
 use crate::catalog::key::{Preference, key_index};
 use crate::connection::wire::Connection;
 use crate::error::Error;
@@ -38,8 +37,6 @@ pub(super) struct Today {
     /// Its `relfilenode`, which each rewrite changes.
     pub(super) file: u32,
     pub(super) partitions: Partitions,
-    /// Whether this role may read the whole table, and so any new column.
-    pub(super) is_readable: bool,
 }
 
 /// The query returns these fields as an array, because a consumer reads them each second.
@@ -53,9 +50,6 @@ pub(super) struct Column {
     pub(super) xmin: u32,
     /// A hash of each label of its enum, with that label's oid.
     pub(super) labels: BTreeSet<i32>,
-    is_primary: bool,
-    /// Whether this role may read it.
-    is_readable: bool,
     /// Only a record of an earlier release needs this.
     #[serde(default)]
     pub(super) old: OldColumn,
@@ -69,13 +63,6 @@ pub(super) struct OldColumn {
     pub(super) hash_so_far: i64,
     /// Whether the last migration of an unpartitioned table has added it, without a default for old rows.
     pub(super) is_just_added: bool,
-}
-
-impl Column {
-    /// Whether a consumer with this role and these `chosen` columns shows it. A choice cannot hide the primary key.
-    pub(super) fn is_shown(&self, chosen: &Columns) -> bool {
-        self.is_readable && (self.is_primary || chosen.contains(&self.name))
-    }
 }
 
 impl Today {
@@ -95,14 +82,13 @@ impl Today {
         } else {
             String::new()
         };
-        // A wider integer or text keeps its keys. The right to a whole table is cheaper to test than that to each column.
+        // A wider integer or text keeps its keys.
         let sql = format!(
             "{PREAMBLE} SELECT json_build_object('membership', r.oid::int8, 'oid', prrelid::int8, 'file', c.relfilenode::int8,
                 'key', concat(prrelid::regclass, ARRAY(
                     SELECT concat(attnum, CASE WHEN atttypid = ANY('{{int2,int4,int8}}'::regtype[]) THEN 'integer'
                         WHEN atttypid = 'varchar'::regtype THEN 'text' ELSE format_type(atttypid, atttypmod) END) FROM pg_attribute
                     WHERE attrelid = prrelid AND attnum = ANY(key) ORDER BY array_position(key, attnum))),
-                'is_readable', has_table_privilege(prrelid, 'SELECT') IS TRUE,
                 'dropped', ARRAY(SELECT attnum FROM pg_attribute WHERE attrelid = prrelid AND attisdropped),
                 'partitions', (WITH RECURSIVE below(id, attached) AS (
                         SELECT inhrelid, xmin FROM pg_inherits WHERE inhparent = c.oid AND c.relkind = 'p' AND NOT inhdetachpending
@@ -111,9 +97,7 @@ impl Today {
                         attached::text::int8]), '{{}}') FROM below),
                 'columns', ARRAY(SELECT json_build_array(attnum, attname, hashtext({DEFINITION} COLLATE \"C\"), a.xmin::text::int8,
                         ARRAY(SELECT hashtext(concat(e.oid, ' ', enumlabel)) FROM pg_type t JOIN pg_enum e
-                            ON enumtypid IN (t.oid, typelem, typbasetype) WHERE t.oid = atttypid AND atttypid >= {FIRST_OWN_OID}),
-                        (indisprimary AND attnum = ANY(key)) IS TRUE,
-                        ((SELECT has_table_privilege(prrelid, 'SELECT')) OR has_column_privilege(attrelid, attnum, 'SELECT')) IS TRUE{old})
+                            ON enumtypid IN (t.oid, typelem, typbasetype) WHERE t.oid = atttypid AND atttypid >= {FIRST_OWN_OID}){old})
                     FROM pg_attribute a WHERE attrelid = prrelid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''
                         AND (prattrs IS NULL OR attnum = ANY(prattrs::int2[])) ORDER BY attnum))
             FROM pg_publication_rel r JOIN pg_class c ON c.oid = prrelid LEFT JOIN LATERAL {key_index} key_index ON true

@@ -9,7 +9,6 @@ use super::record::{BEGIN, Order, Record};
 use super::retention::after_freeing;
 use super::standby;
 use super::state::{Member, Publication, ServerSlot, SlotName, State, in_use};
-use super::unlisted;
 use crate::catalog::PREAMBLE;
 use crate::catalog::name::{Name, PUBLIC};
 use crate::catalog::table::describe_for_slot;
@@ -54,12 +53,10 @@ pub(crate) async fn list(plan: Plan) -> Result<Vec<SlotReport>, Error> {
         // The repair of a gap loads all tables, and `install` refuses a single load before it.
         let mut remedies = Vec::new();
         if complete.is_ok() {
-            remedies = unlisted::find(&mut db, &state).await?;
-            let outdated = outdated::find(&state, &name, None);
-            remedies.extend(outdated.into_iter().map(|(_, advice)| advice));
+            remedies = outdated::find(&state, &name);
         }
         let needs_load = !remedies.is_empty();
-        warnings.extend(remedies);
+        warnings.extend(remedies.into_iter().map(|(_, advice)| advice));
         let error = match complete {
             Ok((slot, publication)) => find_dropped(&mut db, slot, publication).await?,
             Err(error) => Some(error),

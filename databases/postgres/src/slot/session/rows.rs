@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use tokio::time::sleep;
 
-use super::{CHECK, Session, Stop};
+use super::{CHECK, Session};
 use crate::connection::wire::Connection;
 use crate::error::Error;
 use crate::follow::waiting::pause;
@@ -14,7 +14,6 @@ use crate::slot::cursor::{Cursor, Step};
 use crate::slot::event::SlotEvent;
 use crate::slot::load::Request;
 use crate::slot::monitor::LoadProgress;
-use crate::slot::omissions::accept_empty;
 use crate::slot::outdated;
 use crate::slot::reader::{Found, Job, estimate_rows};
 use crate::slot::record::Order;
@@ -22,16 +21,13 @@ use crate::slot::renewal::{Limits, renew};
 use crate::warning::{warn_once, warn_once_per};
 
 const LOCK_NOT_AVAILABLE: &str = "55P03";
-/// A consumer with `--once` may get no retry, so its first attempt to record an omission waits up to 5 seconds for an `install`.
-const OMISSION_LIMITS: &str =
-    "SET LOCAL lock_timeout = '5s'; SET LOCAL synchronous_commit = local;";
 
 impl Session {
     /// Tells the monitor which tables need a load, and warns once per table and load.
     pub(super) async fn check_loads(&mut self) -> Result<(), Error> {
         self.renew_record().await?;
         let mut needed_loads = Vec::new();
-        for (order, advice) in outdated::find(&self.state, &self.name, Some(&self.rights)) {
+        for (order, advice) in outdated::find(&self.state, &self.name) {
             warn_once_per(order, &advice);
             needed_loads.push(advice);
         }
@@ -40,7 +36,7 @@ impl Session {
         Ok(())
     }
 
-    /// Updates the omissions and the fingerprints in the record, if that is due. A refusal stops no consumer, because the slot would grow.
+    /// Renews the fingerprints in the record, if that is due. A refusal stops no consumer, because the slot would grow.
     async fn renew_record(&mut self) -> Result<(), Error> {
         let Some(publication) = &mut self.state.publication else {
             return Ok(());
@@ -48,16 +44,8 @@ impl Session {
         if !publication.is_own || !self.pace.count_check(publication) {
             return Ok(());
         }
-        let db = &mut self.db;
         let slot = &self.name;
-        let limits = &Limits::CONSUMER;
-        let write = async {
-            self.omissions
-                .record(db, slot, publication, limits.write)
-                .await?;
-            accept_empty(db, slot, publication, &self.rights).await?;
-            renew(db, slot, publication, limits).await
-        };
+        let write = renew(&mut self.db, slot, publication, &Limits::CONSUMER);
         // The searches of many tables can take longer than `wal_sender_timeout`.
         let written = tokio::select! {
             written = write => written,
@@ -72,32 +60,6 @@ impl Session {
             other => return other,
         }
         Ok(())
-    }
-
-    /// Records the expected columns that rows of the current transaction lack.
-    pub(super) async fn record_omissions(&mut self) -> Result<(), Error> {
-        let mut is_new = false;
-        for (oid, hidden) in self.hidden.drain(..) {
-            is_new |= self.omissions.note(&self.state, &self.load, oid, &hidden);
-        }
-        let Some(publication) = self.state.publication.as_mut().filter(|_| is_new) else {
-            return Ok(());
-        };
-        let slot = &self.name;
-        let written = tokio::select! {
-            written = self.omissions.record(&mut self.db, slot, publication, OMISSION_LIMITS) => written,
-            Err(error) = keep_alive(&mut self.stream, self.reported) => return Err(error),
-        };
-        match written {
-            Err(error @ Error::Server { .. }) => warn_once(&format!(
-                "the consumer hides columns that slot {slot} expects, and cannot record that ({error}). If you show those \
-                 columns later, order a load of their table, even if the checks pass"
-            )),
-            other => other?,
-        }
-        self.pace.restart();
-        // If the server's error has ended the connection, this fails, and the rows stay unconfirmed.
-        self.read_state().await
     }
 
     /// Keeps a request for the end of its transaction, unless it is left over or forged.
@@ -115,8 +77,7 @@ impl Session {
             }
             return Ok(());
         }
-        self.load.passed_orders = self.load.passed_orders.max(position);
-        // The transaction is visible by now, and so is its record.
+        // The transaction is visible by now, and so is its record, with the lists that its pages must meet.
         if !self.is_state_current {
             self.read_state().await?;
         }
@@ -131,22 +92,6 @@ impl Session {
                 .map(Request::Next);
         }
         Ok(())
-    }
-
-    /// Returns an error if the current transaction requests a page, and the consumer [must not load](outdated::allow_load) a table of that load.
-    pub(super) fn refuse_page(&self) -> Option<Error> {
-        let cursor = match self.request.as_ref()? {
-            Request::First => &Cursor::default(),
-            Request::Next(cursor) => cursor,
-        };
-        let commit = self.decoder.transaction.commit;
-        for table in self.tables().into_iter().filter(|oid| cursor.awaits(*oid)) {
-            if let Err(error) = outdated::allow_load(&self.state, table, &self.name, &self.rights) {
-                *self.stopped_at.lock() = Some(Stop::Page { commit, table });
-                return Some(error);
-            }
-        }
-        None
     }
 
     /// Adds the page of a request to the transaction that ends at `end`.
@@ -168,8 +113,6 @@ impl Session {
             cursor.queued.retain(|table| orders.contains_key(table));
         }
         self.push_rows(&mut cursor).await?;
-        // Omissions count only once a table's load has begun, so the next change must note its hidden columns again.
-        self.decoder.forget_grants();
         let next = cursor.clone().advance(&self.tables()).map(|_| cursor);
         if next.is_none() {
             self.metrics.send_modify(|metrics| metrics.load = None);
@@ -202,7 +145,6 @@ impl Session {
                 None => cursor.finish_table(),
             }
             if !found.rows.is_empty() {
-                self.hidden.push((table, found.hidden));
                 for (key, row) in found.rows.into_iter().flatten() {
                     let bytes = row.len();
                     self.outbox
