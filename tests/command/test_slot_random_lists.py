@@ -13,6 +13,7 @@ import re
 import shlex
 import subprocess
 
+import psycopg
 from cluster import RECENT
 from processes import KVWATCH, LIMIT
 from slots import SlotTest
@@ -62,10 +63,13 @@ class Walk:
 
     def sql(self, statements):
         self.log.append(statements)
-        self.test.execute(statements)
+        self.test.owner.execute(statements)
+
+    def value(self, query):
+        return self.test.owner.execute(query).fetchone()[0]
 
     def call(self, subcommand, role, *flags):
-        line = [KVWATCH, subcommand, self.test.cluster.url(f"{role}:x"), "--slot=mail", *flags]
+        line = [KVWATCH, subcommand, self.test.cluster.url(role), "--slot=mail", *flags]
         done = subprocess.run(line, capture_output=True, text=True, timeout=LIMIT, check=False)
         self.log.append(f"{subcommand} {flags}: {done.returncode} {done.stderr}")
         return done
@@ -89,8 +93,8 @@ class Walk:
 
     def listed_names(self):
         """Returns `None` if the table has no list."""
-        for numbers in self.test.record()["lists"].values():
-            return self.test.execute(f"""SELECT array_agg(attname::text) FROM pg_attribute
+        for numbers in self.value("SELECT obj_description(oid, 'pg_publication')::json -> 'lists' FROM pg_publication").values():
+            return self.value(f"""SELECT array_agg(attname::text) FROM pg_attribute
                 WHERE attrelid = 'docs'::regclass AND attnum = ANY(ARRAY{numbers}) AND NOT attisdropped""")
         return None
 
@@ -123,7 +127,7 @@ class Walk:
         self.test.assertEqual(self.call("status", "reader").returncode, 0)
         if self.has_state:
             names = ", ".join(self.listed_names() or ["*"])
-            rows = self.test.execute(f"SELECT json_strip_nulls(json_agg(t)) FROM (SELECT {names} FROM docs) t")
+            rows = self.value(f"SELECT json_strip_nulls(json_agg(t)) FROM (SELECT {names} FROM docs) t")
             self.test.assertEqual(self.copy, {row["id"]: row for row in rows})
 
     def recover(self):
@@ -233,9 +237,13 @@ class Walk:
 
 class WalkTest(SlotTest):
     def walk(self, role):
-        self.execute("""CREATE ROLE app LOGIN REPLICATION PASSWORD 'x'; CREATE ROLE reader LOGIN REPLICATION PASSWORD 'x';
+        # Logins with a password, and a connection for each statement, would take most of the time.
+        (self.cluster.data / "pg_hba.conf").write_text("host all all 127.0.0.1/32 trust\n")
+        self.cluster.control("restart")
+        self.execute("""CREATE ROLE app LOGIN REPLICATION; CREATE ROLE reader LOGIN REPLICATION;
             GRANT CREATE ON DATABASE postgres TO app; GRANT ALL ON SCHEMA public TO app""")
-        self.url = self.cluster.url("app:x")
+        self.url = self.cluster.url("app")
+        self.owner = self.enterContext(psycopg.connect(self.url, autocommit=True))
         self.counts = collections.Counter()
         for seed in range(SEED, SEED + HISTORIES):
             walk = Walk(self, role, seed)

@@ -156,8 +156,9 @@ fn renamed_column_is_found_or_reported() {
     ] {
         let names = Vec::from_iter(streamed.split(' '));
         let access = access(today);
+        let (identities, doubts) = identify(&access, &Columns::All, &names);
         assert_eq!(
-            chosen.find(&access, &[], &names, &identify(&access, &names)),
+            chosen.find(&access, &[], &names, &identities, &doubts),
             place,
             "{today} / {streamed}"
         );
