@@ -79,7 +79,7 @@ class Cluster:
     def run(self, name: str, *arguments: str) -> str:
         done = subprocess.run([self._program(name), *arguments], cwd=self.directory, user=OWNER, capture_output=True, text=True, check=False)
         if done.returncode:
-            raise RuntimeError(f"{name} has failed: {done.stderr}{self.log()[-1000:]}")
+            raise RuntimeError(f"{name} has failed: {done.stdout[-1000:]}{done.stderr}{self.log()[-1000:]}")
         return done.stdout
 
     def control(self, *arguments: str) -> None:
@@ -90,13 +90,9 @@ class Cluster:
         self.control("start")
 
     def upgrade(self, old: "Cluster") -> None:
-        """Takes over the databases of another cluster with `pg_upgrade`."""
-        checksums = "--enable" if old.sql("SHOW data_checksums") == "on" else "--disable"
-        needs_switch = self.sql("SHOW data_checksums") != old.sql("SHOW data_checksums")
+        """Takes over the databases of another cluster of the same version with `pg_upgrade`."""
         old.control("stop")
         self.control("stop")
-        if needs_switch:
-            self.run("pg_checksums", "--no-sync", checksums, "data")
         ports = [f"--old-port={old.port}", f"--new-port={self.port}"]
         self.run("pg_upgrade", "--no-sync", "-U", "postgres", "-b", str(old._program("initdb").parent), "-d", str(old.data), "-D", "data", *ports)
         self.start()

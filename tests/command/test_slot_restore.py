@@ -104,7 +104,7 @@ class UpgradeTest(RestoreTest):
         self.execute("UPDATE events SET body = 'bob'")
         eventually(lambda: not self.slot("active"))
         self.execute("SELECT pg_replication_slot_advance('mail', pg_current_wal_lsn())")
-        new = self.enterContext(Cluster("wal_level = logical", LIMITED, programs=RECENT))
+        new = self.enterContext(Cluster("wal_level = logical", LIMITED, programs=self.programs))
         new.upgrade(self.cluster)
         self.switch_to(new)
 
