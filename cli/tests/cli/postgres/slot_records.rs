@@ -90,7 +90,7 @@ fn only_the_first_list_needs_no_load() {
     let (status, messages) = attempt(&database, "tail", &format!("--once {CHOICE}"));
     assert_eq!(status, Some(1), "{messages}");
     assert!(
-        messages.contains("--columns public.users=id,name`"),
+        messages.contains("--columns public.users_old=id,name`"),
         "{messages}"
     );
 

@@ -26,12 +26,13 @@
 //! | 6 | none of these | an added column | no value, if the column certainly is new. Otherwise the consumer stops |
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
 use super::access::Access;
-use super::identity::{Doubts, Identity};
+use super::identity::{Doubts, Identity, find_pair};
 use super::state::{Member, Publication, SlotName};
 use crate::catalog::choice::Columns;
 use crate::catalog::name::Name;
@@ -130,16 +131,10 @@ impl ChosenColumn {
         let former_names = self.valid_former_names(access);
 
         // These are positions in the change.
-        let pair = current.and_then(|column| {
-            identities
-                .iter()
-                .position(|identity| identity.is_certainly(column))
-        });
+        let pair = current.and_then(|column| find_pair(identities, column));
         let namesake = names.iter().position(|name| *name == self.name);
         let former = former_positions(access, names, former_names);
         let doubt = current.and_then(|column| doubts.get(&column.number));
-        let may_be_at = |position: usize| doubt.is_some_and(|range| range.contains(&position));
-        let may_be_namesake = namesake.is_some_and(may_be_at);
         let if_readable =
             |position: usize| match identities[position].is_readable(names[position], access) {
                 Some(true) => Place::At(position),
@@ -150,8 +145,7 @@ impl ChosenColumn {
         // Rule 1: the catalog and a name agree.
         let agreed = pair.filter(|position| pair == namesake || former.contains(position));
         // Rule 2: `text:=text` makes the namesake a former name. Only the user knows which column the application was
-        // writing, so that word overrides the catalog. In a doubt, it may be meant for another change, so a second former name
-        // contests it.
+        // writing, so that word overrides the catalog. In a doubt, a second former name contests it.
         let is_contested = doubt.is_some() && former.len() > 1;
         let requested = namesake.filter(|position| former.contains(position) && !is_contested);
         if let Some(position) = agreed.or(requested) {
@@ -159,28 +153,8 @@ impl ChosenColumn {
         }
         // Rule 3, as after Prisma's drop and add.
         if let Some(&position) = former.first() {
-            // The table has the former name again, so that name may mean another column, unless the position leaves no choice.
-            let is_reused = access.has_column(names[position])
-                && (pair.is_some()
-                    || doubt.is_some_and(|range| *range != (position..position + 1)));
-            // The user's word settles a doubt if no other name fits. It then names today's column, which the role may read.
-            if former.len() == 1 && may_be_at(position) && !may_be_namesake && !is_reused {
-                return Place::At(position);
-            }
-            // With a second former name or the namesake, either name may have belonged to another column at that time.
-            if former.len() > 1 || namesake.is_some() || is_reused {
-                return Place::Contested;
-            }
-            // The catalog no longer has the rights to a dropped column, so the role must be able to read all columns.
-            return if access.hides_nothing() {
-                Place::At(position)
-            } else {
-                Place::Hidden
-            };
-        }
-        // The namesake may be a secret. If it may also be the chosen column, a leftover `NEW:=` must not discard its value.
-        if may_be_namesake {
-            return Place::Unknown;
+            let rivals = Vec::from_iter(former.into_iter().skip(1).chain(namesake));
+            return by_former_name(access, names, position, &rivals, pair, doubt);
         }
         // Rule 4. Leaving out a namesake that is the chosen column would lose a value, so only certainty counts against it.
         if let Some(position) = namesake.filter(|_| doubt.is_none()) {
@@ -195,6 +169,8 @@ impl ChosenColumn {
             return Place::Dropped;
         };
         match pair {
+            // The namesake may be a secret. If it may also be the chosen column, a leftover `NEW:=` must not discard its value.
+            _ if namesake.is_some_and(|position| fits(doubt, position)) => Place::Unknown,
             // Rule 5. If the change has both columns, only the user knows which one was in use.
             Some(_) if namesake.is_some() => Place::Unknown,
             Some(position) => if_readable(position),
@@ -230,6 +206,41 @@ fn former_positions(
     former_names
         .filter_map(|name| find_former(access, names, name))
         .collect()
+}
+
+/// Whether a column that is in `doubt` may have this position.
+fn fits(doubt: Option<&Range<usize>>, position: usize) -> bool {
+    doubt.is_some_and(|range| range.contains(&position))
+}
+
+/// Decides whether the value of the former name at `position` may pass. A *rival* is the namesake, or a second former name.
+fn by_former_name(
+    access: &Access,
+    names: &[&str],
+    position: usize,
+    rivals: &[usize],
+    pair: Option<usize>,
+    doubt: Option<&Range<usize>>,
+) -> Place {
+    // The table has the former name again, so that name may mean another column, unless the position leaves no choice.
+    let may_be_elsewhere = doubt.is_some_and(|range| *range != (position..position + 1));
+    if access.has_column(names[position]) && (pair.is_some() || may_be_elsewhere) {
+        return Place::Contested;
+    }
+    // The user's word settles a doubt if no other name fits. It then names today's column, which the role may read.
+    if fits(doubt, position) && !rivals.iter().any(|rival| fits(doubt, *rival)) {
+        return Place::At(position);
+    }
+    // With a rival, either name may have belonged to another column at that time.
+    if !rivals.is_empty() {
+        return Place::Contested;
+    }
+    // The catalog no longer has the rights to a dropped column, so the role must be able to read all columns.
+    if access.hides_nothing() {
+        Place::At(position)
+    } else {
+        Place::Hidden
+    }
 }
 
 /// Whether a namesake certainly is another column, whose value may be a secret. After `RENAME ssn TO old_ssn` and `ADD ssn`, that

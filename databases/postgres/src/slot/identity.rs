@@ -33,10 +33,6 @@ pub(super) enum Identity<'a> {
 }
 
 impl Identity<'_> {
-    pub(super) fn is_certainly(&self, column: &CurrentColumn) -> bool {
-        matches!(self, Self::Certain(own) if own.number == column.number)
-    }
-
     /// Whether the role may read the column. `None` if it may have been hidden.
     pub(super) fn is_readable(&self, name: &str, access: &Access) -> Option<bool> {
         match (self, access.column(name)) {
@@ -45,6 +41,13 @@ impl Identity<'_> {
             (Self::ByName, None) | (Self::Replaced, _) => access.hides_nothing().then_some(true),
         }
     }
+}
+
+/// Returns the position of the change's column that certainly is this column of today.
+pub(super) fn find_pair(identities: &[Identity<'_>], column: &CurrentColumn) -> Option<usize> {
+    identities.iter().position(
+        |identity| matches!(identity, Identity::Certain(own) if own.number == column.number),
+    )
 }
 
 pub(super) fn identify<'a>(
@@ -79,10 +82,7 @@ pub(super) fn identify<'a>(
         let (Identity::ByName, Some(named)) = (&identities[position], access.column(name)) else {
             continue;
         };
-        if let Some(pair) = identities
-            .iter()
-            .position(|other| other.is_certainly(named))
-        {
+        if let Some(pair) = find_pair(&identities, named) {
             identities[position] = Identity::Replaced;
             doubts.extend(shows(named).then_some((named.number, pair..pair + 1)));
         }
