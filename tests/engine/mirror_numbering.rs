@@ -225,40 +225,27 @@ fn read_during_the_first_chunk_keeps_its_revision() {
     }
 }
 
-/// The store's counter is one ahead at the start, as after saving a lineage, and the engine then numbers the writes.
+/// The store's counter is ahead at the start, as after saving a lineage, and the engine then numbers the writes.
 #[test]
-fn state_watcher_reloads_a_wrongly_trusted_state() {
-    let builder = Builder::new().epoch(1).start_revision(10);
-    let (mut publisher, hub, _dispatcher) = builder.build().unwrap();
-    let rows = Arc::new(Mutex::new(Vec::new()));
-    let stored = Arc::clone(&rows);
-    let read = move |_: SnapshotRequest| {
-        let rows = stored.lock().unwrap();
-        let mut snapshot = Snapshot::at(11 + rows.len() as u64);
-        snapshot.extend(rows.iter().map(|&key| (key, "1")));
-        Ok::<_, String>(snapshot)
-    };
-    let (mirror, mut driver) = Mirror::watch(&hub, Selector::all(), read).unwrap();
-    driver.step().unwrap();
-    let mut events = mirror.watch_state(Selector::all()).unwrap();
-    let mut state = View::default();
-    let mut receive = || {
-        while let Ok(event) = events.try_recv() {
-            match event {
-                StateEvent::State(view) => state = view,
-                StateEvent::Change(event) => state.apply(event.as_ref()),
-            }
-        }
-    };
-    receive();
-    for key in ["a", "b"] {
-        rows.lock().unwrap().push(key);
-        publisher.publish(Change::put(key, "1")).unwrap();
-        receive();
+fn trusted_state_skips_no_event_numbered_by_engine() {
+    for counter in [11, 100] {
+        let builder = Builder::new().epoch(1).start_revision(10);
+        let (mut publisher, hub, _dispatcher) = inline_engine(builder);
+        let read = move |_: SnapshotRequest| Ok::<_, Infallible>(Snapshot::at(counter));
+        let (mirror, mut driver) = Mirror::watch(&hub, Selector::all(), read).unwrap();
         driver.step().unwrap();
+        let mut events = mirror.watch_state(Selector::all()).unwrap();
+        assert!(matches!(events.try_recv(), Ok(StateEvent::State(_))));
+        assert_eq!(events.bookmark().revision, counter);
+        for key in ["a", "b"] {
+            let revision = publisher.publish(Change::put(key, "1")).unwrap();
+            let Ok(StateEvent::Change(event)) = events.try_recv() else {
+                panic!("{key} was skipped, with the counter at {counter}");
+            };
+            assert_eq!(event.key(), key);
+            assert_eq!(events.bookmark().revision, revision);
+        }
     }
-    receive();
-    assert!(state.get("a").is_some() && state.get("b").is_some());
 }
 
 #[test]

@@ -11,7 +11,7 @@ use super::error::{MirrorEnd, MirrorWaitError, WatchStateError};
 use super::handle::{Applied, Mirror};
 use super::view::View;
 use crate::receives::{AfterState, Next, ReceiveState};
-use crate::{Bookmark, EndReason, Event, RecvError, Revision, Selector, Watcher};
+use crate::{Bookmark, EndReason, Event, RecvError, Selector, Watcher};
 
 /// An item of a [`StateWatcher`].
 ///
@@ -88,8 +88,6 @@ pub struct StateWatcher {
     changes: AfterState,
     /// The wait for a state that must be delivered before any further event.
     loading: Option<Applied>,
-    /// The revision of the last state, if the hub had not reached it yet.
-    trusted_ahead: Option<Revision>,
     receives: ReceiveState,
 }
 
@@ -115,7 +113,6 @@ impl Mirror {
         Ok(StateWatcher {
             changes: AfterState::new(self.shared.hub.watch(selector)?),
             loading: None,
-            trusted_ahead: None,
             mirror: self.clone(),
             receives: ReceiveState::default(),
         })
@@ -125,17 +122,7 @@ impl Mirror {
 impl StateWatcher {
     /// Polls for the next state or change. Its error is never a lag.
     fn poll_item(&mut self, cx: &mut Context<'_>) -> Poll<Result<StateEvent, RecvError>> {
-        let mut polled = self.changes.poll(cx);
-        let engine_numbers = |_: &mut _| self.mirror.shared.hub.numbering() > Numbering::Store;
-        if polled.is_pending()
-            && let Some(state) = self.trusted_ahead.take_if(engine_numbers)
-        {
-            // The engine has given its own numbers to events, so the state may lack those that were skipped for it.
-            let received = self.position().revision;
-            self.changes.needs_state(received, received.max(state + 1));
-            polled = self.changes.poll(cx);
-        }
-        let revision = match ready!(polled).map_err(RecvError::Closed)? {
+        let revision = match ready!(self.changes.poll(cx)).map_err(RecvError::Closed)? {
             Next::Change(event) if self.state_contains(&event) => {
                 self.changes.delivered(self.changes.claimed);
                 return self.poll_item(cx);
@@ -159,17 +146,24 @@ impl StateWatcher {
     }
 
     fn position(&self) -> Bookmark {
-        self.changes.bookmark()
+        let mut bookmark = self.changes.bookmark();
+        if self.mirror.shared.hub.numbering() == Numbering::Store {
+            bookmark.revision = bookmark.revision.max(self.changes.claimed);
+        }
+        bookmark
     }
 
     fn load(&mut self, loaded: Result<View, MirrorWaitError>) -> Result<View, RecvError> {
         match loaded {
             Ok(view) => {
                 self.loading = None;
-                self.changes.delivered(view.revision());
-                self.changes.claimed = view.claimed;
-                let published = self.mirror.shared.hub.revision();
-                self.trusted_ahead = (view.revision > published).then_some(view.revision);
+                // Before the first publish, the engine may still assign the state's revision to an event that the state
+                // lacks. That revision is therefore only claimed, and `state_contains` decides what to skip.
+                let hub = &self.mirror.shared.hub;
+                let start = hub.dense_start_revision();
+                let unpublished = start.filter(|start| *start == hub.revision());
+                self.changes.delivered(unpublished.unwrap_or(view.revision));
+                self.changes.claimed = view.claimed.max(view.revision);
                 if view.awaits_reload {
                     // The next events could take values back, so the next state replaces them.
                     self.changes.needs_state(view.revision, view.revision + 1);
