@@ -67,11 +67,12 @@
 //!   the first such call on.
 //! - `commit`, `publish`, `publish_transaction` and a draft without `at` let the engine assign the revision. After one
 //!   such call, mirrors of that engine never trust a read again, even if the engine has a replay source or sparse revisions.
-//! - Before the first publish, the mirror trusts reads only if the engine has a source, a `Committer`, sparse revisions,
-//!   a [`Replay`](crate::Replay) source, a lineage, or both an `epoch` and a `start_revision`.
+//! - Before the first publish, the mirror trusts reads only with a source, a `Committer`, sparse revisions or a
+//!   [`Replay`](crate::Replay) source. An `epoch` or a lineage does not show who will choose the revisions, and a wrong
+//!   guess would skip events.
 //!
-//! If your engine has none of these, your store passes its own revisions, and a mirror may read during the first commit,
-//! call `publish_transactions(publishing::Entries::new())` once at the start. That call publishes nothing, and makes the
+//! If your store passes its own revisions, and a mirror may read during the engine's first commit, call
+//! `publish_transactions(publishing::Entries::new())` once at the start. That call publishes nothing, and makes the
 //! mirror trust that read.
 //!
 //! If the engine assigns the revisions, as with `commit` and `publish`, the store counts differently or not at all, so

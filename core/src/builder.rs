@@ -243,9 +243,7 @@ impl Builder {
     /// Sets the epoch that every [`Bookmark`](crate::Bookmark) of this engine contains. Default: random.
     ///
     /// Give all nodes of a replicated store the same epoch, so that consumers can resume on any of them. A node that
-    /// has not reached a bookmark's revision yet accepts the watch, and delivers events once it has caught up. With a
-    /// [`start_revision`](Self::start_revision) too, the engine's revisions must equal the store's, because mirrors
-    /// trust the revision of each read from the start.
+    /// has not reached a bookmark's revision yet accepts the watch, and delivers events once it has caught up.
     ///
     /// For a single store, use [`continues`](Self::continues) instead. A store that loses its last commits uses their
     /// revisions again. If every start has the same epoch, the engine cannot detect that, and consumers silently miss
@@ -262,7 +260,6 @@ impl Builder {
     /// ```
     pub fn epoch(mut self, epoch: u64) -> Self {
         self.config.epochs.set_current(epoch);
-        self.config.has_fixed_epoch = true;
         self
     }
 
@@ -319,7 +316,6 @@ impl Builder {
             start_revision: 0,
             has_start_revision: false,
             has_lineage: false,
-            has_fixed_epoch: false,
             epochs: Config::default().epochs,
             keys: self.config.keys.clone(),
             replay: ReplaySource::new(None),

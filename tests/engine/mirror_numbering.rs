@@ -10,6 +10,7 @@ use kvwatch::mirror::{
     Health, MirrorDriver, MirrorError, Snapshot, SnapshotReader, SnapshotRequest, StateEvent,
     StateWatcher, Step, View,
 };
+use kvwatch::publishing::Entries;
 use kvwatch::source::{Sink, Update};
 use kvwatch::{
     Builder, Change, Dispatcher, EndReason, Lineage, Mirror, Publisher, Revision, Selector,
@@ -187,8 +188,11 @@ fn follows_a_restart_without_start_revision() {
 }
 
 #[test]
-fn start_revision_alone_trusts_no_read() {
-    follows_a_store_that_counts_ahead(Builder::new().start_revision(10));
+fn builder_alone_trusts_no_read() {
+    let continued = Builder::new().continues(Lineage::default());
+    for builder in [Builder::new(), Builder::new().epoch(1), continued] {
+        follows_a_store_that_counts_ahead(builder.start_revision(10));
+    }
 }
 
 fn follows_a_store_that_counts_ahead(builder: Builder) {
@@ -212,6 +216,8 @@ fn read_during_the_first_chunk_keeps_its_revision() {
     let single_store = Builder::new().continues(Lineage::default());
     for builder in [node, single_store] {
         let mut app = Mirrored::new(builder.start_revision(10), 10);
+        let announced = app.store().publisher.publish_transactions(Entries::new());
+        announced.unwrap();
         let chunk = [(11, both("1")), (12, both("2")), (13, both("3"))];
         for (_, changes) in &chunk {
             app.store().commit(changes);
@@ -222,29 +228,6 @@ fn read_during_the_first_chunk_keeps_its_revision() {
         app.store().publisher.publish_transactions(chunk).unwrap();
         app.assert_follows();
         assert_eq!(app.store().reads, 1);
-    }
-}
-
-/// The store's counter is ahead at the start, as after saving a lineage, and the engine then numbers the writes.
-#[test]
-fn trusted_state_skips_no_event_numbered_by_engine() {
-    for counter in [11, 100] {
-        let builder = Builder::new().epoch(1).start_revision(10);
-        let (mut publisher, hub, _dispatcher) = inline_engine(builder);
-        let read = move |_: SnapshotRequest| Ok::<_, Infallible>(Snapshot::at(counter));
-        let (mirror, mut driver) = Mirror::watch(&hub, Selector::all(), read).unwrap();
-        driver.step().unwrap();
-        let mut events = mirror.watch_state(Selector::all()).unwrap();
-        assert!(matches!(events.try_recv(), Ok(StateEvent::State(_))));
-        assert_eq!(events.bookmark().revision, counter);
-        for key in ["a", "b"] {
-            let revision = publisher.publish(Change::put(key, "1")).unwrap();
-            let Ok(StateEvent::Change(event)) = events.try_recv() else {
-                panic!("{key} was skipped, with the counter at {counter}");
-            };
-            assert_eq!(event.key(), key);
-            assert_eq!(events.bookmark().revision, revision);
-        }
     }
 }
 

@@ -146,24 +146,15 @@ impl StateWatcher {
     }
 
     fn position(&self) -> Bookmark {
-        let mut bookmark = self.changes.bookmark();
-        if self.mirror.shared.hub.numbering() == Numbering::Store {
-            bookmark.revision = bookmark.revision.max(self.changes.claimed);
-        }
-        bookmark
+        self.changes.bookmark()
     }
 
     fn load(&mut self, loaded: Result<View, MirrorWaitError>) -> Result<View, RecvError> {
         match loaded {
             Ok(view) => {
                 self.loading = None;
-                // Before the first publish, the engine may still assign the state's revision to an event that the state
-                // lacks. That revision is therefore only claimed, and `state_contains` decides what to skip.
-                let hub = &self.mirror.shared.hub;
-                let start = hub.dense_start_revision();
-                let unpublished = start.filter(|start| *start == hub.revision());
-                self.changes.delivered(unpublished.unwrap_or(view.revision));
-                self.changes.claimed = view.claimed.max(view.revision);
+                self.changes.delivered(view.revision());
+                self.changes.claimed = view.claimed;
                 if view.awaits_reload {
                     // The next events could take values back, so the next state replaces them.
                     self.changes.needs_state(view.revision, view.revision + 1);

@@ -26,8 +26,6 @@ pub(crate) struct Config {
     pub(crate) sparse_revisions: bool,
     /// Whether the builder got a lineage, even an empty one. Bookmarks then outlive the engine.
     pub(crate) has_lineage: bool,
-    /// Whether the builder got an epoch.
-    pub(crate) has_fixed_epoch: bool,
     pub(crate) epochs: Epochs,
     /// The keys that the publisher knows about.
     pub(crate) keys: Selector,
@@ -55,7 +53,6 @@ impl Default for Config {
             has_start_revision: false,
             sparse_revisions: false,
             has_lineage: false,
-            has_fixed_epoch: false,
             epochs: Epochs::new(random_epoch()),
             keys: Selector::all(),
             inline_dispatch: true,

@@ -83,11 +83,8 @@ impl Sender {
             spare: Chunk::default(),
             writers: Vec::new(),
         };
-        let config = &sender.engine.pipeline().config;
-        // An epoch alone keeps no bookmark valid across a restart, because the revisions start over.
-        let resumes = config.has_lineage || (config.has_fixed_epoch && config.has_start_revision);
-        if keeps_every_change.is_some() || config.sparse_revisions || resumes {
-            // A store that replays its log, skips numbers or resumes from earlier bookmarks has revisions of its own.
+        if keeps_every_change.is_some() || sender.skips.is_sparse {
+            // A store that replays its log, or skips numbers, has revisions of its own.
             sender.note_numbering(Numbering::Store);
         }
         sender
