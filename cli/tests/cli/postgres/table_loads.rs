@@ -38,6 +38,12 @@ fn advised_loads(warnings: &str) -> Vec<&str> {
     names
 }
 
+/// Removes the former names from the value of a consumer's `--columns`.
+fn list_for(choice: &str) -> String {
+    let items = choice.split(',').filter_map(|item| item.split(":=").next());
+    Vec::from_iter(items).join(",")
+}
+
 fn check_slot(name: &str) {
     let database = Database::new("9cf17826", "index");
     let Database {
@@ -72,6 +78,11 @@ fn check_slot(name: &str) {
     }
 
     let words = strings(&expected["words"]);
+    // The sample's release had no lists.
+    let has_choice = words.get(1) == Some(&"--columns");
+    if has_choice {
+        database.run("install", &format!("--columns {}", list_for(words[2])));
+    }
     let done = run(words[0], &format!("--once {}", words[1..].join(" ")));
     // The sample's release only warned of a table that needs a load.
     let needs_load = !strings(&expected["warns of"]).is_empty();
@@ -86,6 +97,9 @@ fn check_slot(name: &str) {
     assert_eq!(by_table(&passed), by_table(expected_lines));
     assert_eq!(passed.last(), expected_lines.last());
 
+    if has_choice {
+        database.run("install", "--columns docs=*");
+    }
     let done = run("tail", "--once");
     assert_eq!(done.status.success(), !needs_load, "{done:?}");
     assert_eq!(
