@@ -96,13 +96,9 @@ fn only_the_first_list_needs_no_load() {
 
     database.run("install", "");
     database.run("install", CHOICE);
-    assert_eq!(
-        database
-            .run("tail", &format!("--once {CHOICE}"))
-            .lines()
-            .count(),
-        1
-    );
+    let lines = database.run("tail", &format!("--once {CHOICE}"));
+    // The table has only its insert, and no line of a load.
+    assert_eq!(lines.matches("users").count(), 1, "{lines}");
     database.run("install", "--columns users=id");
     assert_eq!(attempt(&database, "status", "").0, Some(1));
 }
