@@ -157,8 +157,21 @@ class ChildrenTest(BothDatabases, tracker.Sqlite):
         self.assertEqual(served, [["2", "", "1"], ["1", "1", "1"], ["12", "1", "1"]])
 
     def test_an_edit_keeps_the_ignored_columns(self):
-        lines = [*ME, OWN, f"{TODOS} if any project_id"]
-        self.assertEqual(self.refusals(lines)[0][0].added, ["grant issues.owner=me.id if any project_id"])
+        lines = [*ME, OWN, f"{TODOS} if across project_id"]
+        self.assertEqual(self.refusals(lines)[0][0].added, ["grant issues.owner=me.id if across project_id"])
+
+    def test_children_wait_for_a_partial_key(self):
+        self.commit(
+            "CREATE TABLE boards(tenant integer, slug text, is_open integer, PRIMARY KEY(tenant, slug))",
+            "CREATE TABLE pins(id integer PRIMARY KEY, tenant integer, slug text, FOREIGN KEY(tenant, slug) REFERENCES boards)",
+        )
+        boards, rule = ["key boards=", "public boards if is_open=1", "public boards if is_open=2"], "public pins.slug=boards.slug"
+        said = self.refusal(*boards, rule)
+        self.assertNotIn("Choose one edit", said)
+        self.assertIn(f"`{rule} if across tenant`", said)
+        lines = [*boards, f"{rule} if across tenant"]
+        (edits,) = self.refusals(lines)
+        self.assertEqual([self.refusals(apply(lines, edit)) for edit in edits], [[], [], []])
 
     def test_a_parent_may_be_a_membership_too(self):
         self.commit(insert("notes", id=1, org="acme"))
@@ -205,6 +218,16 @@ class PublicChildrenTest(Edits, tracker.ReadOnly):
             self.assertEqual(self.refusals(lines), [])
             served = [self.rows("issues", None) + self.rows(boards, None) for _ in self.serve_each_edit(*lines, f"public {boards}")]
             self.assertEqual(served, [["1", "12"], ["12", "12"], ["12", "12"]])
+
+    def test_edits_of_a_keyless_grandparent_start(self):
+        self.commit("CREATE TABLE boards(slug integer, is_open integer, tag text)", "INSERT INTO boards VALUES(1, 1, ''), (2, 0, '')")
+        boards = ["key boards=", "public boards if is_open=1", "public boards if is_open=2", "set pinned=boards", "public pinned if tag=pin"]
+        lines = [*boards, "key issues=", "public issues.owner=boards.slug", "public issues if tag=pin", "public comments.issue_id=issues.id"]
+        refusals = self.refusals(lines)
+        for edits in itertools.product(*refusals):
+            self.assertEqual(self.refusals(apply(lines, *edits)), [])
+        self.serve_rules(self.write_rules(apply(lines, *[edits[-1] for edits in refusals])))
+        self.assertEqual([self.rows(table, None) for table in ["boards", "issues", "comments"]], [["1"], ["1"], ["1"]])
 
 
 class AliasTest(Edits, tracker.Sqlite):

@@ -106,8 +106,7 @@ class Tenants(Leaks):
         self.install("clock", "pages", "comments")
         child = ["key comments=", "grant comments.issue_id=seen.tenant and comments.tag=seen.slug"]
         for keyword, rules in [
-            ("grant", ["grant seen.owner=token.sub"]),
-            ("grant", ["grant seen.owner=token.sub and seen.tenant=token.org"]),
+            ("grant", ["grant seen.owner=token.sub", *child]),
             ("grant", ["grant seen.tenant=token.org", *child]),
             ("public", ["public seen if owner=7"]),
         ]:
@@ -195,20 +194,65 @@ class SqliteTenantTest(Tenants, tracker.Sqlite):
         # The rows lack the ignored columns.
         self.kvwatch("install", self.source, "--table=cards", "--columns=id,board,owner,tag")
         rule = "grant cards.board=token.board and cards.owner=token.sub"
-        self.assertIn(f"`{rule} if any region and any tenant and any teamId`", self.refused("key cards=", rule))
-        self.refused("key cards=", f"{rule} if any tenant")
+        self.assertIn(f"`{rule} if across region and across tenant and across teamId`", self.refused("key cards=", rule))
+        self.refused("key cards=", f"{rule} if across tenant")
         self.serve_as_meant("key cards=", replacing=rule)
         self.assertEqual(self.rows("cards", ANN, board="a"), ["cards/1"])
 
-    def test_teammates_start_in_either_order(self):
-        for table, key in [("seats", "user_id, project_id"), ("places", "project_id, user_id")]:
+    def test_teammates_start_in_any_order(self):
+        for table, key in [("seats", "user_id, project_id"), ("places", "project_id, user_id"), ("parts", "user_id, project_id, role")]:
             self.commit(f"CREATE TABLE {table}({key}, PRIMARY KEY({key}))")
             mine = [f"set mine={table}", "grant mine.user_id=token.sub", "grant issues.project_id=mine.project_id"]
             self.explain([*mine, f"grant {table}.project_id=mine.project_id", f"grant people.id={table}.user_id"])
 
-    def test_a_referenced_tenant_needs_no_other_column(self):
-        self.commit("CREATE TABLE staff(tenant integer REFERENCES projects, name text, auth text, PRIMARY KEY(tenant, name))")
+    def test_a_membership_may_compare_only_its_tenant(self):
+        self.commit("CREATE TABLE staff(tenant integer, name text, auth text, PRIMARY KEY(tenant, name))")
         self.explain(["set me=staff", "grant me.auth=token.sub", "grant staff.tenant=me.tenant"])
+
+    def test_a_parent_needs_its_key_despite_references(self):
+        self.commit("CREATE TABLE pages(tenant integer, topic integer REFERENCES projects, owner integer, PRIMARY KEY(tenant, topic))")
+        child = ["key issues=", "grant issues.project_id=seen.tenant and issues.owner=seen.topic"]
+        said = self.refused("set seen=pages", "grant seen.owner=token.sub", "grant pages.topic=seen.topic", *child)
+        self.assertIn("part of the primary key", said)
+
+    def test_a_whole_key_excuses_no_other_key(self):
+        self.commit(
+            "CREATE TABLE profiles(tenant integer, id integer REFERENCES people, PRIMARY KEY(tenant, id))",
+            "CREATE TABLE jobs(id integer PRIMARY KEY, owner integer, tenant integer, assignee integer, FOREIGN KEY(tenant, assignee) REFERENCES profiles)",
+            "CREATE TABLE badges(id integer PRIMARY KEY, person integer REFERENCES people)",
+        )
+        self.assertIn("(tenant, assignee)", self.refused("grant jobs.owner=token.sub", "grant profiles.id=jobs.assignee"))
+        self.explain(["grant jobs.owner=token.sub", "grant badges.person=jobs.assignee"])
+
+    def test_a_unique_tenant_still_scopes_an_id(self):
+        self.commit(
+            "CREATE TABLE boards(tenant integer UNIQUE, id integer, owner integer, PRIMARY KEY(tenant, id))",
+            "CREATE TABLE cards(id integer PRIMARY KEY, tenant integer, board integer, FOREIGN KEY(tenant, board) REFERENCES boards)",
+        )
+        self.refused(*BOARDS, "grant cards.board=boards.id")
+
+    def test_across_never_passes_for_a_test(self):
+        for rule in [
+            "grant issues if {} people",
+            "grant issues if {} owner",
+            "public issues if {} shares",
+            "grant issues if {} tag has token.sub",
+            "grant issues.project_id=token.org if {} people",
+            "grant issues.project_id=token.org if {} token.admin",
+            "grant issues.project_id=token.org if {} people.tag",
+        ]:
+            self.assertIn("is no condition", self.explain(["grant people.id=token.sub", rule.format("any")], status=2))
+            self.assertIn("tests nothing", self.explain(["grant people.id=token.sub", rule.format("across")], status=1))
+
+    def test_across_takes_each_spelling_of_a_column(self):
+        self.create_tenants()
+        for condition in ["across cards.tenant", 'ACROSS  "Tenant"', 'across Cards."tenant"']:
+            self.explain([*BOARDS, f"grant cards.board=boards.id if {condition}"])
+
+    def test_across_outlasts_a_new_unique_index(self):
+        self.create_tenants()
+        self.commit("DELETE FROM cards", "DELETE FROM boards", "CREATE UNIQUE INDEX ids ON boards(id)")
+        self.explain([*BOARDS, "grant cards.board=boards.id if across tenant"])
 
 
 class PostgresTenantTest(Tenants, tracker.Postgres):

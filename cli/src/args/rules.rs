@@ -118,8 +118,8 @@ pub(crate) struct RuleFlag {
     pub(crate) claims: Vec<Condition>,
     /// The user must have a row of each of these names.
     pub(crate) roles: Vec<String>,
-    /// The columns of a key that the rule ignores on purpose, as in `if any tenant`. They test nothing.
-    pub(crate) any: Vec<String>,
+    /// The columns of a key that the rule ignores on purpose, as in `if across tenant`. They test nothing.
+    pub(crate) ignored: Vec<String>,
 }
 
 impl RuleFlag {
@@ -175,18 +175,18 @@ pub(super) fn rule(text: &str) -> Result<RuleFlag, String> {
         columns: Vec::new(),
         claims: Vec::new(),
         roles: Vec::new(),
-        any: Vec::new(),
+        ignored: Vec::new(),
     };
     for text in conditions.into_iter().flat_map(split_at_and) {
         if split_at_word(text, "or").is_some() {
             return Err(NO_OR.into());
         } else if text.starts_with("token.") {
             rule.claims.push(on_claim(test(text)?)?);
-        } else if let Some((word, column)) = text.split_once(char::is_whitespace)
-            && word.eq_ignore_ascii_case("any")
-            && !column.contains('=')
-        {
-            rule.any.push(column.trim().trim_matches('"').to_owned());
+        } else if text.to_ascii_lowercase().starts_with("across ") {
+            let name = text["across ".len()..].trim();
+            let own = qualified(name).filter(|(table, _)| table.eq_ignore_ascii_case(&rule.table));
+            let name = own.as_ref().map_or(name, |(_, column)| column);
+            rule.ignored.push(name.trim_matches('"').to_owned());
         } else if text.contains(['=', '<', '>']) || word_starts(text).next().is_some() {
             rule.columns.push(test(text)?);
         } else {
@@ -413,13 +413,6 @@ mod tests {
         assert_eq!(values, ["x and y", "O'Neil"]);
         assert!(parsed.claims[0].is_negated && parsed.claims[0].name == "role");
         assert_eq!(parsed.roles, ["admins"]);
-    }
-
-    #[test]
-    fn any_names_a_column() {
-        let parsed = rule(r#"t.a=token.a if any tenant and ANY  "orgId" and any"#).unwrap();
-        assert_eq!(parsed.any, ["tenant", "orgId"]);
-        assert_eq!(parsed.roles, ["any"]);
     }
 
     #[test]

@@ -52,15 +52,6 @@ impl<'a> Children<'a> {
         Self { planner, by_parent }
     }
 
-    /// Whether the edits may change a rule of this table of the database, or declare a set of it.
-    pub(super) fn involve(&self, original: &str) -> bool {
-        let policy = &self.planner.policy;
-        let children = self.by_parent.values().flatten();
-        let children = children.map(|id| &policy.rules[*id].table);
-        let mut tables = children.chain(self.by_parent.keys());
-        tables.any(|nth| policy.tables[*nth].original == original)
-    }
-
     pub(super) fn leaks(&self) -> impl Iterator<Item = Leak> {
         self.by_parent.iter().map(|(&parent, children)| {
             let label = &self.planner.flags[children[0]].label;
@@ -109,7 +100,7 @@ impl<'a> Children<'a> {
         choices
     }
 
-    /// Whether the children can follow a set. It may depend on one of them, or have too many rules for a membership.
+    /// Whether the children can follow a set. It may depend on one of them, lack a key, or have too many rules for a membership.
     fn can_follow(&self, parent: usize, set: usize) -> bool {
         let planner = self.planner;
         let has_public = planner.flags_for(set).iter().any(|rule| rule.is_public);
@@ -124,7 +115,7 @@ impl<'a> Children<'a> {
                 }
             }
         }
-        Planner::resolve(&keys, planner.catalog).is_ok()
+        planner.key(parent).next().is_some() && Planner::resolve(&keys, planner.catalog).is_ok()
     }
 
     fn edit(&self, parent: usize, choice: &Choice) -> Edit<'a> {
@@ -135,7 +126,8 @@ impl<'a> Children<'a> {
             unmoved.retain(|id| !ids.contains(id));
             edit.move_rules(ids.to_vec(), parent, set, |id| self.new_source(id));
         };
-        let mut chosen = self.set_name(parent, false);
+        // Without a primary key, all children are public, and the set for them could not follow another set.
+        let mut chosen = self.set_name(parent, planner.key(parent).next().is_none());
         match choice.set {
             Some(set) => planner.typed_name(set).clone_into(&mut chosen),
             None => move_rules(&mut edit, &choice.rules, &chosen),

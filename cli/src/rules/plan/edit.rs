@@ -151,7 +151,7 @@ pub(super) fn rewrite(rule: &RuleFlag, table: &str, source: Option<&str>) -> Str
     let mut conditions = Vec::from_iter(rule.columns.iter().map(Condition::on_column));
     conditions.extend(rule.claims.iter().map(Condition::on_claim));
     conditions.extend(rule.roles.iter().cloned());
-    conditions.extend(rule.any.iter().map(|name| format!("any {name}")));
+    conditions.extend(rule.ignored.iter().map(|name| format!("across {name}")));
     let line = format!("{} {head}", rule.keyword());
     if conditions.is_empty() {
         return line;

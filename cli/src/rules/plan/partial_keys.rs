@@ -1,7 +1,7 @@
 //! Rules that compare only a part of a key, and so may match the rows of other tenants.
 //!
 //! In the foreign key `(tenant, project)`, `tenant` is the *scope* of `project`: a project's value means something only
-//! within its tenant. A rule that compares a column must also compare its scope, test it, or name it after `any`.
+//! within its tenant. A rule that compares a column must also compare its scope, test it, or name it after `across`.
 
 use kvwatch_rows::schema::ForeignKey;
 
@@ -15,21 +15,31 @@ use crate::rules::policy::{Compared, Rule};
 type Scope = (String, String);
 
 impl Planner<'_> {
-    /// Refuses a rule that ignores the scope of a compared column.
+    /// Refuses a rule that ignores the scope of a compared column, and an `across` that could pass for a test.
     pub(super) fn partial_key(&self, rule: &Rule, flag: &RuleFlag) -> Option<Leak> {
+        let columns = self.catalog.get(&self.policy.tables[rule.table].original)?;
         let mut scopes = self.primary_scopes(rule, flag).unwrap_or_default();
         // The whole key of a parent is unique, whichever table a foreign key references.
         let parent = rule.parent().filter(|parent| self.identifies_row(parent));
         if !rule.follows_same_row && parent.is_none_or(|parent| parent.columns.len() > 1) {
             scopes.extend(self.foreign_scopes(rule));
         }
+        for name in &flag.ignored {
+            // Each column is accepted, so that the rule still starts after a unique index has ended a scope.
+            let own = columns.iter().map(|column| &column.name);
+            let mut known = own.chain(scopes.iter().map(|(scope, _)| scope));
+            if flag.comparisons.is_empty() || !known.any(|known| known.eq_ignore_ascii_case(name)) {
+                let text = "`across` tests nothing, and must name a key column that the rule's comparison omits: correct or remove it";
+                return Some(Leak::new(&rule.label, text, Vec::new()));
+            }
+        }
         // The edit names every ignored column, so that it starts.
         let mut meant = flag.clone();
         let mut first = None;
         for (name, problem) in scopes {
-            let is_meant = meant.any.iter().any(|any| any.eq_ignore_ascii_case(&name));
-            if self.ignores(rule, &name) && !is_meant {
-                meant.any.push(name);
+            let is_it = |ignored: &String| ignored.eq_ignore_ascii_case(&name);
+            if self.ignores(rule, &name) && !meant.ignored.iter().any(is_it) {
+                meant.ignored.push(name);
                 first.get_or_insert(problem);
             }
         }
@@ -43,24 +53,16 @@ impl Planner<'_> {
     /// The schema lacks the order of a primary key, so each of its columns except `id` may be a scope.
     fn primary_scopes(&self, rule: &Rule, flag: &RuleFlag) -> Option<Vec<Scope>> {
         let (source, tables) = (self.policy.source(rule)?, &self.policy.tables);
-        let compared = self.key(rule.table).filter(|column| {
-            let mut pairs = rule.joined.iter().zip(&source.columns);
-            tables[source.table].original == tables[rule.table].original
-                && pairs.any(|(own, (other, _))| own.name == column.name && *other == column.name)
-                && (is_id(&column.name)
-                    || !column.foreign_keys.iter().any(|key| key.is_unique_alone))
-        });
-        let name = &compared.max_by_key(|column| is_id(&column.name))?.name;
-        let key = self.key(rule.table).map(|column| &column.name);
-        let ignored = Vec::from_iter(key.filter(|key| !is_id(key) && self.ignores(rule, key)));
-        // `members.project=mine.project` shows teammates: it ignores only the column that picks the user's memberships.
-        // Through a parent, a rule of this shape means the same row.
-        let rules = self.policy.rules_for(source.table).iter();
-        let picking = rules.flat_map(Rule::compared).map(|column| &column.name);
-        let picking = Vec::from_iter(picking.filter(|name| self.ignores(rule, name)));
+        let key = || self.key(rule.table).map(|column| &column.name);
+        let pairs = rule.joined.iter().zip(&source.columns);
+        let same = pairs.filter_map(|(own, (other, _))| (own.name == *other).then_some(other));
+        let same = same.filter(|name| key().any(|column| column == *name));
+        let name = same.max_by_key(|name| is_id(name))?;
+        // Through a parent, such a rule means the same row. Through a membership, as in `members.project=mine.project`,
+        // it means the other rows with that value.
         let mut parents = self.policy.rules.iter().filter_map(Rule::parent);
-        let is_parent = parents.any(|parent| parent.table == source.table);
-        if !is_id(name) && !is_parent && ignored.len() == 1 && ignored == picking {
+        let means_same_row = is_id(name) || parents.any(|parent| parent.table == source.table);
+        if !means_same_row || tables[source.table].original != tables[rule.table].original {
             return None;
         }
         let whole = self.same_row(rule.table, &flag.table, self.typed_name(source.table));
@@ -68,7 +70,7 @@ impl Planner<'_> {
             "`{name}` is only a part of the primary key, so users would also get each other row with the same `{name}`: compare `{whole}`"
         );
         let scope = |name: &String| (name.clone(), problem.clone());
-        Some(ignored.into_iter().map(scope).collect())
+        Some(key().filter(|name| !is_id(name)).map(scope).collect())
     }
 
     /// The scopes of the compared columns, in the foreign keys of both tables.
@@ -78,23 +80,23 @@ impl Planner<'_> {
             key.is_unique_alone || !key.columns.iter().any(|(own, _)| self.ignores(rule, own))
         };
         let mut scopes = Vec::new();
-        for column in self.catalog.get(table).unwrap_or_default() {
-            let is_it = |compared: &Compared| compared.name == column.name;
-            if !rule.compared().any(is_it) || column.foreign_keys.iter().any(is_whole) {
-                continue;
-            }
+        for Compared { name, .. } in rule.compared() {
             // The rule's table has the foreign key, as in `tasks.project=projects.id`.
-            for (key, (own, _)) in self.earlier_columns(rule.table, &column.name) {
-                scopes.push((own.clone(), describe(table, &column.name, key)));
+            let has_whole_key = self.foreign_keys(rule.table, name).iter().any(is_whole);
+            if !has_whole_key {
+                for (key, (own, _)) in self.earlier_columns(rule.table, name) {
+                    scopes.push((own.clone(), describe(table, name, key)));
+                }
             }
-            let place = rule.joined.iter().position(is_it);
+            let place = rule.joined.iter().position(|own| own.name == *name);
             let Some((source, place)) = self.policy.source(rule).zip(place) else {
                 continue;
             };
-            // The other table has it, as in `projects.id=members.project`. If it references a third table, as in
-            // `tasks.project=members.project`, it counts unless the rule compares a whole primary key.
-            let is_exact = self.identifies_row(source) || self.key(rule.table).eq([column]);
             let (other, _) = &source.columns[place];
+            // The other table has it, as in `projects.id=members.project`. If it references a third table, as in
+            // `tasks.project=members.project`, it counts unless the rule compares a whole primary or foreign key.
+            let is_own_key = self.key(rule.table).map(|column| &column.name).eq([name]);
+            let is_exact = has_whole_key || is_own_key || self.identifies_row(source);
             for (key, (own, referenced)) in self.earlier_columns(source.table, other) {
                 let is_compared = source.columns.iter().any(|(name, _)| name == own);
                 if !is_compared && (key.table.eq_ignore_ascii_case(table) || !is_exact) {
@@ -106,28 +108,25 @@ impl Planner<'_> {
         scopes
     }
 
-    /// The pairs of columns that precede a column in its foreign keys. A reference to `id` counts as the last pair.
+    /// The pairs of columns that precede a column in its foreign keys. A column that is unique by itself needs none.
     fn earlier_columns(&self, nth: usize, name: &str) -> Vec<(&ForeignKey, &(String, String))> {
-        let columns = self.catalog.get(&self.policy.tables[nth].original);
-        let keys_of = |name: &str| {
-            let column = columns
-                .into_iter()
-                .flatten()
-                .find(|column| column.name == name);
-            column.map_or(&[][..], |column| &column.foreign_keys)
-        };
+        let keys_of = |name: &str| self.foreign_keys(nth, name).iter();
         let mut earlier = Vec::new();
-        for key in keys_of(name) {
-            let mut pairs = Vec::from_iter(&key.columns);
-            pairs.sort_by_key(|(_, referenced)| is_id(referenced));
-            // In `(project, tenant)`, a `project` that is unique by itself is no scope of the tenant.
+        for key in keys_of(name).filter(|_| !keys_of(name).any(|key| key.is_unique_alone)) {
+            // In `(project, tenant)`, a `project` that references `id` or a unique column counts as the last one.
             let is_unique = |same: &ForeignKey| same.columns == key.columns && same.is_unique_alone;
+            let mut pairs = Vec::from_iter(&key.columns);
+            pairs.sort_by_key(|(own, referenced)| (is_id(referenced), keys_of(own).any(is_unique)));
             let pairs = pairs.into_iter().take_while(|(own, _)| own != name);
-            let pairs = pairs.filter(|(own, _)| !keys_of(own).iter().any(is_unique));
             earlier.extend(pairs.map(|pair| (key, pair)));
         }
-        earlier.retain(|_| !keys_of(name).iter().any(|key| key.is_unique_alone));
         earlier
+    }
+
+    fn foreign_keys(&self, nth: usize, name: &str) -> &[ForeignKey] {
+        let columns = self.catalog.get(&self.policy.tables[nth].original);
+        let column = columns.and_then(|all| all.iter().find(|column| column.name == name));
+        column.map_or(&[], |column| &column.foreign_keys)
     }
 
     /// Whether a rule neither compares nor tests a column.

@@ -31,21 +31,18 @@ impl Findings {
 impl Planner<'_> {
     pub(super) fn find_surprises(&self) -> Findings {
         let mut findings = Findings::default();
-        let children = Children::find(self);
-        let mut edits_overlap = false;
-        for table in self.wheres.keys() {
-            if let Some(leak) = self.ignored_where(table) {
-                findings.leaks.push(leak);
-                edits_overlap |= children.involve(table);
-            }
+        let tables = self.wheres.keys();
+        findings.leaks = Vec::from_iter(tables.filter_map(|table| self.ignored_where(table)));
+        // Edits of two kinds may rewrite the same line, and the edit of an alias would miss the new set of a parent,
+        // which would lose its `where`. Each kind therefore waits until the earlier kinds are fixed.
+        if findings.leaks.is_empty() {
+            let rules = self.policy.rules.iter().zip(&self.flags);
+            let partial_keys = rules.filter_map(|(rule, flag)| self.partial_key(rule, flag));
+            findings.leaks.extend(partial_keys);
         }
-        // The edit of an alias would miss the new set of a parent, which would lose its `where`. The children then wait.
-        if !edits_overlap {
-            findings.leaks.extend(children.leaks());
+        if findings.leaks.is_empty() {
+            findings.leaks.extend(Children::find(self).leaks());
         }
-        let rules = self.policy.rules.iter().zip(&self.flags);
-        let partial_keys = rules.filter_map(|(rule, flag)| self.partial_key(rule, flag));
-        findings.leaks.extend(partial_keys);
         for flag in &self.keys.columns {
             self.check_columns_of_set(flag, &mut findings);
         }
