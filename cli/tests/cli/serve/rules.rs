@@ -32,17 +32,25 @@ fn samples() -> [Directory; 3] {
     [PARENTS, SETS, PUBLIC].map(edited_sample)
 }
 
-/// Returns stored rules after their upgrade step, which is the last edit of each refusal.
+/// Returns stored rules after their upgrade step, which repeats the last edit of each refusal until the rules start.
 pub(super) fn edited_sample(release: &str) -> Directory {
     let directory = sample_with_schema(release, "rules");
-    let mut explain = directory.command("serve app.db --rules app.rules --explain visitor");
-    let refused = explain.output().unwrap();
-    assert_eq!(refused.status.code(), Some(1));
+    // Aliases, parts of keys and children are each refused in a run of their own.
+    for edits in 0..=3 {
+        let mut explain = directory.command("serve app.db --rules app.rules --explain visitor");
+        let explained = explain.output().unwrap();
+        if edits > 0 && explained.status.success() {
+            return directory;
+        }
+        assert_eq!(explained.status.code(), Some(1));
+        apply_last_edits(&directory, &String::from_utf8(explained.stderr).unwrap());
+    }
+    panic!("the rules of {release} are still refused");
+}
+
+fn apply_last_edits(directory: &Directory, refusals: &str) {
     let mut lines = Vec::from_iter(directory.read("app.rules").lines().map(str::to_owned));
-    for message in String::from_utf8(refused.stderr)
-        .unwrap()
-        .split("kvwatch: ")
-    {
+    for message in refusals.split("kvwatch: ") {
         let Some((_, last_edit)) = message.rsplit_once("  Remove:\n") else {
             continue;
         };
@@ -54,7 +62,6 @@ pub(super) fn edited_sample(release: &str) -> Directory {
         lines.extend(added.lines().map(|line| line.trim().to_owned()));
     }
     directory.write("app.rules", &lines.join("\n"));
-    directory
 }
 
 /// Reads a transaction, and returns its sorted changes, such as `put todos/1`.
