@@ -16,8 +16,9 @@ use crate::change::Revision;
 /// A first lag for [evicted](LagReason::Removed) events covers only those events. If the watcher falls out of the
 /// history again before it has caught up, the next lag also skips twice as many revisions as the watcher has fallen
 /// behind in between. For example, if 10 writes evict 10 events while the consumer reads the store, the second lag
-/// covers 30, which leaves time for another read. These extra revisions never include one that was published after the
-/// previous lag. An engine with a [`Replay`](crate::Replay) source extends no lag.
+/// covers 30, which leaves time for another read. If that lag would end among lost revisions, it also covers the rest of
+/// those. The extra revisions never include one that was published after the previous lag. An engine with a
+/// [`Replay`](crate::Replay) source extends no lag.
 ///
 /// ```
 /// # use kvwatch_core::{Builder, Change, LagReason, RecvError};

@@ -69,8 +69,6 @@ struct Checker<'a> {
     lags: usize,
     /// Whether one of those lags was for evicted events.
     was_evicted: bool,
-    /// The last revision of the latest repeated lag for evicted events.
-    extended_to: Option<Revision>,
     /// The matching events from the start revision on, in the order of the log.
     expected: Vec<Seen>,
     /// How many of `expected` were received, or are inside a lag.
@@ -188,9 +186,6 @@ impl Checker<'_> {
             let what = format!("a lag from {from} to {to} heals, but no difference follows it");
             return Err(self.broken(Promise::Reliable, what));
         }
-        if is_repeated {
-            self.extended_to = Some(to);
-        }
         self.lags += 1;
         let next = self.expected.get(self.matched);
         if let Some(next) = next.filter(|next| next.revision < from) {
@@ -212,7 +207,7 @@ impl Checker<'_> {
 
     /// A revision inside the lag that was not dropped at the ingress and that the history held. The
     /// difference of a resync belongs to the gap before it: it may be missed together with a part of
-    /// that gap, or by a watch that starts there. A repeated lag that ends with the gap leaves the watcher there too.
+    /// that gap, or by a watch that starts there.
     fn held(&self, lagged: Lagged, floor: Revision) -> Option<Revision> {
         let start = lagged.first.max(floor);
         let transactions = &self.log.transactions;
@@ -225,9 +220,7 @@ impl Checker<'_> {
             .take_while(|revision| *revision <= lagged.last)
             .filter(|revision| !self.log.dropped.contains(revision))
             .find(|revision| {
-                let starts_there =
-                    *revision == self.trace.start || self.extended_to == Some(*revision - 1);
-                let follows_gap = *revision > lagged.first || starts_there;
+                let follows_gap = *revision > lagged.first || *revision == self.trace.start;
                 !(follows_gap && self.log.resyncs.contains_key(revision))
             })
     }
@@ -292,7 +285,6 @@ pub fn check(log: &Log, trace: &Trace, complete: Complete) -> Result<(), Violati
         trace,
         lags: 0,
         was_evicted: false,
-        extended_to: None,
         expected,
         matched: 0,
         last_revision: 0,

@@ -542,7 +542,7 @@ impl Model {
                 let can_heal = watching.spec.filter == Filter::All;
                 let mut reaches = 0;
                 if lagged.reason == LagReason::Removed {
-                    reaches = watching.extended_end(lagged, self.history.floor, self.last);
+                    reaches = watching.extended_end(lagged, &self.history, self.last);
                 }
                 let is_queued = self.is_exact(lagged, before, &self.watching[which].spec);
                 let is_due = if reaches >= self.history.floor {
@@ -587,12 +587,13 @@ impl WatchSpec {
 
 impl ModelWatcher {
     /// Notes a lag for evicted events, and returns the revision up to which the engine may extend it.
-    fn extended_end(&mut self, lagged: Lagged, floor: Revision, head: Revision) -> Revision {
+    fn extended_end(&mut self, lagged: Lagged, history: &ModelHistory, head: Revision) -> Revision {
+        let floor = history.floor;
         let written = head - self.head_at_lag;
         let passed = lagged.first - 1 - self.end_of_lag;
         let evicted = floor.saturating_sub(lagged.first);
         let cost = written.saturating_sub(passed).max(evicted);
-        let end = (floor - 1 + 2 * cost).min(self.head_at_lag);
+        let end = (history.oldest_start(floor + 2 * cost) - 1).min(self.head_at_lag);
         self.head_at_lag = head;
         self.end_of_lag = lagged.last;
         end

@@ -1,6 +1,8 @@
 use std::task::{Context, Poll, Waker};
 
-use crate::{Builder, Change, Filter, Hub, Publisher, Revision, Selector, WatchOptions};
+use crate::{
+    Builder, Change, Filter, Hub, Publisher, Revision, Selector, TryRecvError, WatchOptions,
+};
 
 const EVENTS: Revision = 16 * 1024;
 
@@ -95,4 +97,24 @@ fn reliable_indexes_find_what_a_scan_finds() {
             );
         }
     }
+}
+
+#[test]
+fn repeated_lag_never_ends_within_a_resync() {
+    let builder = Builder::new().history_events(4).queue_capacity(1);
+    let (mut publisher, hub, _dispatcher) = builder.build().unwrap();
+    let mut watcher = hub.watch("k").unwrap();
+    let puts = |count| vec![Change::put("k", "v"); count];
+    let mut receive = || match watcher.try_recv() {
+        Ok(event) => Ok(event.revision()),
+        Err(TryRecvError::Lagged(lag)) => Err(lag.first..=lag.last),
+        Err(other) => panic!("{other}"),
+    };
+    publish(&mut publisher, &hub, puts(10), 1);
+    publisher.resync(30, puts(1)).unwrap();
+    hub.engine.scheduler.dispatch_all();
+    assert_eq!([receive(), receive()], [Ok(1), Err(2..=7)]);
+    // These evict 8 and 9. The lead of four revisions would end at 13, within the gap of the resync.
+    publish(&mut publisher, &hub, puts(2), 1);
+    assert_eq!([receive(), receive()], [Err(8..=30), Ok(31)]);
 }
