@@ -33,8 +33,7 @@ fn gathering(history: usize) -> Builder {
 
 #[test]
 fn reliable_wanted_event_arrives_beside_unwanted_ones_of_its_segment() {
-    // Without a history unwanted events are not even sent. With a small one segments are smaller than
-    // what waits, and a segment may have unwanted events only.
+    // With a small history, segments are smaller than what waits, and a segment may have unwanted events only.
     for history in [0, 4, 1_000] {
         for order in ORDERS {
             let (mut publisher, hub, dispatcher) = inline_engine(gathering(history));

@@ -207,9 +207,8 @@ fn resumable_replay_works_without_a_history_in_memory() {
 }
 
 #[test]
-fn resumable_replay_reads_everything_that_was_not_sent_before_the_watch() {
-    // Without a history, what no watcher wants is not sent. The store returns ten transactions at
-    // a time, and nothing is dispatched before the watcher has read the first ten.
+fn resumable_start_without_history_finds_undispatched_events() {
+    // No watcher wants these events when they are published, and nothing is dispatched before the watch.
     let store = Store::default();
     let builder = Builder::new()
         .history_events(0)
@@ -222,12 +221,13 @@ fn resumable_replay_reads_everything_that_was_not_sent_before_the_watch() {
             .unwrap();
     }
     let mut watcher = hub.watch_with(Selector::all(), from(1)).unwrap();
-    let expected: Vec<_> = (1..=25).flat_map(|revision| [revision; 2]).collect();
-    assert_eq!(ready_revisions(&mut watcher), expected);
+    let mut received = ready_revisions(&mut watcher);
     publisher.publish_transactions([store.commit(26)]).unwrap();
     drop(publisher);
     in_time(|| dispatcher.run());
-    assert_eq!(ready_revisions(&mut watcher), [26, 26]);
+    received.extend(ready_revisions(&mut watcher));
+    let expected: Vec<_> = (1..=26).flat_map(|revision| [revision; 2]).collect();
+    assert_eq!(received, expected);
 }
 
 #[test]

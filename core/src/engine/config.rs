@@ -71,7 +71,6 @@ impl Config {
         }
     }
 
-    /// Whether the engine keeps events that no watcher wants.
     pub(crate) fn keeps_history(&self) -> bool {
         self.history_events > 0
     }

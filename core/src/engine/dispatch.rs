@@ -78,7 +78,7 @@ impl Pipeline {
         let few = self
             .ingress
             .receive_few(&mut state.buffer, self.config.epochs.current())?;
-        // Later revisions may have been published without a message, and still need a step.
+        // A lossy publish may have dropped empty transactions since, whose revisions still need a step.
         state.more_waits = few.last < published;
         Some(few)
     }
@@ -93,7 +93,7 @@ impl Pipeline {
                 let is_unsent = published > self.revisions.dispatched();
                 return is_unsent.then(|| MessageBatch::without_messages(None, published));
             };
-            // Later revisions may have been published without a message, and still need a step.
+            // A lossy publish may have dropped empty transactions since, whose revisions still need a step.
             state.more_waits = batch.closed || batch.last < published;
             match batch.gap {
                 None if !batch.is_large(state.segment_events) => return Some(batch),

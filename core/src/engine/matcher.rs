@@ -212,7 +212,7 @@ mod tests {
         watchers: &[(Selector, Filter)],
         records: &Records,
     ) -> Vec<Option<Picks>> {
-        let mut registry = Registry::new(usize::MAX, true, true);
+        let mut registry = Registry::new(usize::MAX, true);
         let interest = Interest::new();
         let hasher = KeyHasher::default();
         let register = |(selector, filter): &(Selector, Filter)| {

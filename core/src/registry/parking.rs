@@ -1,8 +1,7 @@
 //! Parked watchers: behind, and in an index that dispatching never searches.
 //!
 //! A parked watcher is still registered: it counts in the metrics, and gets its end. It leaves the interest, so that the
-//! publisher requests no dispatch for it. Without a history, it stays in the interest, because unwanted events are not
-//! even sent.
+//! publisher requests no dispatch for it.
 //!
 //! A parked watcher cannot go live, because its queue would get no events. It returns like a new watch from the past:
 //! it unparks itself under the registry's write lock, and then checks whether the history holds more. Dispatching appends
@@ -61,8 +60,6 @@ impl Registry {
             debug_assert_ne!(registration.is_parked, is_parked);
             registration.is_parked = is_parked;
             let position = registration.position;
-            // Races with the publisher, which reads the interest without a lock. Without a history, this order keeps
-            // the interest raised throughout.
             self.link(slot, is_parked, interest, hasher);
             self.unlink(slot, position, !is_parked, interest, hasher);
         }
