@@ -1,7 +1,7 @@
 //! The log of dispatched events: records in segments, segments in the history, and the runs of
 //! records that one watcher matched.
 
-pub(crate) mod entry;
+pub(crate) mod gap;
 pub(crate) mod history;
 mod key_hashes;
 pub(crate) mod key_order;

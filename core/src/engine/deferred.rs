@@ -16,8 +16,8 @@ use crate::sync::wait::Wakes;
 #[derive(Debug, Default)]
 pub(crate) struct Deferred {
     pub(crate) wakes: Wakes,
-    /// Only the publisher collects these: see [`Queue::take_reminder`].
-    pub(crate) reminders: Option<Wakes>,
+    /// Only the publisher collects these: see [`Queue::take_backup_waker`].
+    pub(crate) backup_wakes: Option<Wakes>,
     /// Segments to be dropped: the last reference to the store's bytes may be in them.
     pub(crate) retired: Vec<Segment>,
     /// The queues of watchers that left the registry.

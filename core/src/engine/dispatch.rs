@@ -2,7 +2,6 @@
 //!
 //! One *step* moves one segment or one gap. The [scheduler](super::scheduler) holds the dispatch lock meanwhile.
 
-use std::sync::Arc;
 use std::time::Instant;
 
 use crate::change::Revision;
@@ -10,13 +9,11 @@ use crate::engine::deferred::{Deferred, TraceEvent};
 use crate::engine::message_batch::{MessageBatch, Sealed};
 use crate::engine::pipeline::Pipeline;
 use crate::engine::scratch::DispatchState;
-use crate::lagged::Lagged;
-use crate::log::entry::Resync;
+use crate::log::gap::{Gap, Repair};
 use crate::log::segment::{Copies, Run, Segment};
-use crate::options::Overflow;
+use crate::options::{Filter, Overflow};
 use crate::registry::Registry;
 use crate::registry::queue::Queue;
-use crate::registry::queue::gaps::Gap;
 use crate::registry::slab::Slot;
 use crate::sync::RwLockReadGuard;
 
@@ -55,17 +52,14 @@ impl Pipeline {
         state: &mut DispatchState,
         deferred: &mut Deferred,
     ) -> Option<Queued<'_>> {
-        let batch = self.next_batch(state)?;
-        let Some(gap) = batch.gap else {
-            let sealed = batch.seal(self.config.epochs.current());
+        let mut batch = self.next_batch(state)?;
+        let gap = batch.gap.take();
+        let sealed = batch.seal(self.config.epochs.current());
+        let Some(gap) = gap else {
             return Some(self.dispatch_segment(state, sealed, deferred));
         };
         state.more_waits = true;
-        if gap.heals {
-            Some(self.dispatch_resync(state, gap, batch, deferred))
-        } else {
-            Some(self.dispatch_gap(state, gap, deferred))
-        }
+        Some(self.dispatch_gap(state, gap.with_events(sealed.segment), deferred))
     }
 
     /// Takes the waiting events if there are only a few.
@@ -95,16 +89,17 @@ impl Pipeline {
             };
             // A lossy publish may have dropped empty transactions since, whose revisions still need a step.
             state.more_waits = batch.closed || batch.last < published;
-            match batch.gap {
+            match &batch.gap {
                 None if !batch.is_large(state.segment_events) => return Some(batch),
                 None => state.rest = Some(batch),
-                // The batch holds the difference that heals the gap, so both go in one step.
-                Some(gap) if gap.heals => return Some(batch),
+                // The batch holds the gap's repair, so both go in one step.
+                Some(gap) if gap.has_repair() => return Some(batch),
                 // The gap is a step of its own, before the messages.
                 Some(gap) => {
-                    batch.gap = None;
+                    let last = gap.last();
+                    let gap = batch.gap.take();
                     state.rest = (batch.messages > 0).then_some(batch);
-                    return Some(MessageBatch::without_messages(Some(gap), gap.last));
+                    return Some(MessageBatch::without_messages(gap, last));
                 }
             }
         }
@@ -115,8 +110,8 @@ impl Pipeline {
     #[cold]
     fn next_of_rest(&self, state: &mut DispatchState) -> Option<MessageBatch> {
         let mut rest = state.rest.take()?;
-        let next = rest.cut(state.segment_events);
-        state.rest = (!rest.is_cut_up()).then_some(rest);
+        let next = rest.split_off_segment(state.segment_events);
+        state.rest = (!rest.is_exhausted()).then_some(rest);
         // More messages may have arrived meanwhile. The publisher has already requested a step, and does not ask
         // again.
         state.more_waits = true;
@@ -158,10 +153,10 @@ impl Pipeline {
             if enqueued.waiter.is_some() {
                 deferred.wakes.push(enqueued.waiter);
             } else if queue.overflow == Overflow::Cancel
-                && let Some(reminders) = &mut deferred.reminders
+                && let Some(backup_wakes) = &mut deferred.backup_wakes
             {
                 // Another thread may have taken this watcher's waker, and lost its core before the wake.
-                reminders.push(queue.take_reminder());
+                backup_wakes.push(queue.take_backup_waker());
             }
             if let Some(revision) = enqueued.overflowed {
                 if enqueued.is_cancelled {
@@ -196,7 +191,7 @@ impl Pipeline {
             last,
             wanted,
         } = sealed;
-        deferred.wakes.push(self.ingress.room_made());
+        deferred.wakes.push(self.ingress.take_waiter_if_half_free());
         let age = self.config.history_age.map(|max| (Instant::now(), max));
         let mut history = self.history.write();
         history.append(segment.as_ref(), last, &mut deferred.retired);
@@ -222,129 +217,56 @@ impl Pipeline {
         }
         Queued { last, recipient }
     }
-}
 
-/// Gaps go into the history, and into [every live queue](crate::registry::queue::gaps).
-impl Pipeline {
+    /// Moves a gap into the history, and into every live queue that it concerns.
     fn dispatch_gap(
         &self,
         state: &mut DispatchState,
-        gap: Lagged,
+        mut gap: Gap,
         deferred: &mut Deferred,
     ) -> Queued<'_> {
-        self.history.write().append_gap(gap);
-        self.revisions.mark_appended(gap.last);
-        self.queue_gap(state, self.replayable(gap), None, deferred);
-        Queued {
-            last: gap.last,
-            recipient: None,
-        }
-    }
-
-    fn dispatch_resync(
-        &self,
-        state: &mut DispatchState,
-        gap: Lagged,
-        mut batch: MessageBatch,
-        deferred: &mut Deferred,
-    ) -> Queued<'_> {
-        if batch.lost_keys.is_some() {
-            batch.records.find_spans();
-        }
-        let resync = Resync {
-            gap,
-            difference: Segment::non_empty(self.config.epochs.current(), batch.records),
-            lost_keys: batch.lost_keys,
-        };
-        if let Some(difference) = &resync.difference {
-            let events = difference.records.len();
-            self.counters.dispatched_events.add_unshared(events);
-        }
-        deferred.wakes.push(self.ingress.room_made());
-        self.history
-            .write()
-            .append_resync(resync.clone(), &mut deferred.retired);
-        self.revisions.mark_appended(resync.revision());
-        let recipient = self.queue_resync(state, &resync, deferred);
-        let last = resync.revision();
-        // Without a history this may be the last reference.
-        deferred.retired.extend(resync.difference);
-        Queued { last, recipient }
-    }
-
-    /// Gives live watchers the same lag and events that a later reader would get.
-    fn queue_resync(
-        &self,
-        state: &mut DispatchState,
-        resync: &Resync,
-        deferred: &mut Deferred,
-    ) -> Option<Recipient<'_>> {
         let keeps_history = self.config.keeps_history();
-        // Readers of the history do not ask the store's log for a resync, so live watchers must not either.
-        let may_be_filled = !keeps_history && self.config.replay.is_open();
-        let to_gap = |lag| Gap { lag, may_be_filled };
-        // This lag also covers the revision of the difference.
-        let unhealed = to_gap(resync.unhealed(0));
-        let difference = resync.difference.as_ref();
-
-        // An incomplete transaction: watchers of the lost keys get a lag in its place, and all others get their events.
-        if let Some(keys) = &resync.lost_keys {
-            self.queue_lag(self.registry.read().overlapping(keys), unhealed, deferred);
-            return difference.and_then(|segment| self.match_segment(state, segment, deferred));
+        if !keeps_history {
+            gap.forget_difference();
         }
-        if keeps_history {
-            // Each watcher gets a lag that heals, and then its part of the difference.
-            self.queue_gap(state, to_gap(resync.gap), difference, deferred);
-        } else {
-            // A watcher that overflows could not find the difference again, so the lag promises none.
-            self.queue_gap(state, unhealed, None, deferred);
-        }
-        None
-    }
+        let events = gap.events().map_or(0, |events| events.records.len());
+        self.counters.dispatched_events.add_unshared(events);
+        deferred.wakes.push(self.ingress.take_waiter_if_half_free());
+        let last = gap.last();
+        self.history.write().append_gap(&gap, &mut deferred.retired);
+        // Races with `Queue::advance`, as for a segment.
+        self.revisions.mark_appended(last);
 
-    /// Creates a gap that watchers try to fill from the store's log, if a replay source is open.
-    fn replayable(&self, lag: Lagged) -> Gap {
-        let may_be_filled = self.config.replay.is_open();
-        Gap { lag, may_be_filled }
-    }
-
-    /// Queues a gap for every live watcher, with its part of the difference.
-    fn queue_gap(
-        &self,
-        state: &mut DispatchState,
-        gap: Gap,
-        difference: Option<&Segment>,
-        deferred: &mut Deferred,
-    ) {
-        let registry = self.registry.read();
-        if let Some(segment) = difference {
-            let mut copies = Copies::new(segment);
-            for (watcher, picks) in state
-                .matcher
-                .find(&registry, &self.hasher, &segment.records)
-            {
-                let run = Some(Run::new(segment, picks));
-                let queue = registry.queue(watcher);
-                if queue.enqueue_gap(gap, run, &mut copies, &mut deferred.wakes) {
-                    self.counters.fell_behind.add_unshared(1);
-                }
-            }
-        }
-        // The queues above have moved past the gap, and ignore it now.
-        self.queue_lag(registry.watchers().map(|(_, queue)| queue), gap, deferred);
-        deferred.traces.push(TraceEvent::Gap(gap.lag));
-    }
-
-    fn queue_lag<'a>(
-        &self,
-        queues: impl Iterator<Item = &'a Arc<Queue>>,
-        gap: Gap,
-        deferred: &mut Deferred,
-    ) {
-        for queue in queues {
-            if queue.enqueue_gap(gap, None, &mut Copies::default(), &mut deferred.wakes) {
+        // Readers of the history do not ask the store's log for a repaired gap, so live watchers must not either.
+        let may_be_filled = self.config.replay.is_open() && !(gap.has_repair() && keeps_history);
+        let mut enqueue = |queue: &Queue, difference, copies: &mut Copies| {
+            if queue.enqueue_gap(&gap, may_be_filled, difference, copies, &mut deferred.wakes) {
                 self.counters.fell_behind.add_unshared(1);
             }
+        };
+        let registry = self.registry.read();
+        if let (Repair::Difference, Some(events)) = (gap.repair(), gap.events()) {
+            // A watcher gets its lag and its part of the difference under one lock, or else reads both from the history.
+            let mut copies = Copies::new(events);
+            for (watcher, picks) in state.matcher.find(&registry, &self.hasher, &events.records) {
+                let difference = Run::new(events, picks);
+                enqueue(registry.queue(watcher), Some(difference), &mut copies);
+            }
         }
+        // A queue that has got the gap has moved past it, and ignores it from now on.
+        for queue in registry.concerned_by(&gap) {
+            enqueue(queue, None, &mut Copies::default());
+        }
+        drop(registry);
+        let mut recipient = None;
+        if !matches!(gap.repair(), Repair::AllBut(_)) {
+            let lag = gap.lag_for(Filter::All, 0);
+            deferred.traces.push(TraceEvent::Gap(lag));
+        } else if let Some(events) = gap.events() {
+            recipient = self.match_segment(state, events, deferred);
+        }
+        // Without a history this may be the last reference.
+        deferred.retired.extend(gap.into_events());
+        Queued { last, recipient }
     }
 }

@@ -10,16 +10,15 @@
 //! the dispatcher to gather, would cost more CPU time per event.
 
 use std::mem;
-use std::sync::Arc;
+use std::ops::DerefMut;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use crate::engine::message_batch::{MessageBatch, Sealed};
 use crate::engine::spares::Spares;
-use crate::lagged::Lagged;
+use crate::log::gap::Gap;
 use crate::log::history::STEP_BYTES;
 use crate::log::records::Records;
 use crate::log::segment::Segment;
-use crate::selector::Selector;
 use crate::sync::wait::{WaitCell, Waiter};
 use crate::sync::{AtomicBool, AtomicU64, CachePadded, Channel, SpinThenSleepMutex};
 
@@ -148,36 +147,43 @@ impl Ingress {
         closed
     }
 
-    /// Sends a resync's gap and difference as a separate batch. Returns the bytes of the batches that it closed. The
-    /// publisher must have reserved capacity.
-    pub(crate) fn send_resync(
-        &self,
-        gap: Lagged,
-        lost_keys: Option<Arc<Selector>>,
-        difference: &mut Records,
-    ) -> usize {
+    /// Sends a gap and the events of its repair as one message, in a separate batch. Returns the bytes of the batches
+    /// that it closed. The publisher must have reserved capacity.
+    pub(crate) fn send_repaired(&self, gap: Gap, events: &mut Records) -> usize {
         self.sent.store(self.sent.load(Relaxed) + 1, Relaxed);
-        let revision = gap.last + 1;
-        let mut open = self.open_batch.lock();
-        let mut closed = 0;
-        if open.messages > 0 {
-            closed = self.close(&mut open);
+        let (mut open, mut closed) = self.push_gap(gap);
+        if open.gap.as_deref().is_some_and(Gap::has_repair) {
+            open.records.append(events);
+            open.wanted = true;
         }
-        if let Some(before) = &mut open.gap {
-            // The preceding revisions are missing too, so no watcher has the state to which the difference applies.
-            // Extend the earlier gap instead.
-            before.last = revision;
-        } else {
-            open.gap = Some(gap);
-            open.lost_keys = lost_keys;
-            open.records.append(difference);
-        }
-        open.last = revision;
         open.messages = 1;
         closed += self.close(&mut open);
         drop(open);
         self.spares.allocate_ahead();
         closed
+    }
+
+    /// Records a gap without a repair, which needs no capacity. It stays in the open batch until it is received, so
+    /// that no later revision can be reported as reached first.
+    pub(crate) fn record_gap(&self, gap: Gap) {
+        drop(self.push_gap(gap));
+    }
+
+    /// Orders a gap after everything sent so far. Returns the open batch, and the bytes of the batch that it closed.
+    fn push_gap(&self, gap: Gap) -> (impl DerefMut<Target = MessageBatch>, usize) {
+        let gap = Box::new(gap);
+        let mut open = self.open_batch.lock();
+        let mut closed = 0;
+        if open.messages > 0 {
+            closed = self.close(&mut open);
+        }
+        open.last = gap.last();
+        match &mut open.gap {
+            // The preceding revisions are missing too, so no watcher has the state to which a repair would apply.
+            Some(before) => before.extend_to(gap.last()),
+            none => *none = Some(gap),
+        }
+        (open, closed)
     }
 
     /// Moves the open batch into the channel. Returns its bytes.
@@ -198,7 +204,6 @@ impl Ingress {
     fn take(&self, open: &mut MessageBatch) -> MessageBatch {
         MessageBatch {
             gap: open.gap.take(),
-            lost_keys: open.lost_keys.take(),
             records: self.spares.take(&mut open.records),
             wanted: mem::take(&mut open.wanted),
             messages: mem::take(&mut open.messages),
@@ -269,7 +274,7 @@ impl Ingress {
 
     /// Takes the publisher's waiter once half of the capacity is free. The ingress usually drains from there on, and
     /// waking the publisher for each free slot would wake it constantly.
-    pub(crate) fn room_made(&self) -> Option<Waiter> {
+    pub(crate) fn take_waiter_if_half_free(&self) -> Option<Waiter> {
         if !self.waiting.load(SeqCst) {
             return None;
         }
@@ -298,27 +303,13 @@ impl Ingress {
         self.waiting.store(false, SeqCst);
         drop(self.waiter.take());
     }
-
-    /// Records a gap for revisions that did not fit. The gap is ordered after everything sent so
-    /// far, and stays in the open batch until it is received, so that no later revision can be
-    /// reported as reached first.
-    pub(crate) fn record_gap(&self, revisions: Lagged) {
-        let mut open = self.open_batch.lock();
-        if open.messages > 0 {
-            self.close(&mut open);
-        }
-        open.last = revisions.last;
-        match &mut open.gap {
-            Some(gap) => gap.last = revisions.last,
-            none => *none = Some(revisions),
-        }
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::change::{Change, Revision};
+    use crate::log::gap::Repair;
 
     fn send(ingress: &Ingress, revisions: std::ops::RangeInclusive<Revision>) {
         let events = revisions.clone().count();
@@ -329,21 +320,16 @@ mod tests {
         ingress.send(events, true, |batch| batch.append(&mut records, last));
     }
 
-    fn gap(first: Revision, last: Revision) -> Lagged {
-        let reason = crate::LagReason::Dropped;
-        Lagged {
-            first,
-            last,
-            reason,
-            heals: false,
-        }
+    fn gap(first: Revision, last: Revision) -> Gap {
+        Gap::new(first..=last, crate::LagReason::Dropped, Repair::None)
     }
 
-    /// The next batch: its gap, its revisions, the number of its messages.
-    fn receive(ingress: &Ingress) -> (Option<Lagged>, Vec<Revision>, u64) {
+    /// The next batch: the revisions of its gap and of its records, and the number of its messages.
+    fn receive(ingress: &Ingress) -> (Option<[Revision; 2]>, Vec<Revision>, u64) {
         let batch = ingress.receive().unwrap();
         let revisions = batch.records.iter().map(|record| record.revision);
-        (batch.gap, revisions.collect(), batch.messages)
+        let gap = batch.gap.map(|gap| [gap.first(), gap.last()]);
+        (gap, revisions.collect(), batch.messages)
     }
 
     #[test]
@@ -397,10 +383,10 @@ mod tests {
         ingress.record_gap(gap(3, 5));
         send(&ingress, 6..=6);
         assert_eq!(receive(&ingress), (None, vec![1], 1));
-        let merged = gap(2, 5);
+        let merged = [2, 5];
         assert_eq!(receive(&ingress), (Some(merged), vec![6], 1));
         ingress.record_gap(gap(7, 7));
-        let merged = gap(7, 7);
+        let merged = [7, 7];
         assert_eq!(receive(&ingress), (Some(merged), vec![], 0));
         assert!(ingress.receive().is_none());
     }

@@ -1,23 +1,18 @@
 //! Events on their way from the publisher to the thread that dispatches them.
 
 use std::mem;
-use std::sync::Arc;
 
 use crate::change::{Change, Revision};
-use crate::lagged::Lagged;
+use crate::log::gap::Gap;
 use crate::log::history::STEP_BYTES;
 use crate::log::records::Records;
 use crate::log::segment::Segment;
-use crate::selector::Selector;
 
 /// Consecutive messages.
 #[derive(Debug, Default)]
 pub(crate) struct MessageBatch {
-    /// Revisions before these messages that never came in. If the gap heals, the batch is the
-    /// difference that heals it, and nothing else.
-    pub(crate) gap: Option<Lagged>,
-    /// With a gap that heals: see [`Resync::lost_keys`](crate::log::entry::Resync::lost_keys).
-    pub(crate) lost_keys: Option<Arc<Selector>>,
+    /// Revisions that come before these messages. If the gap has a repair, the batch holds only the repair's events.
+    pub(crate) gap: Option<Box<Gap>>,
     /// The messages' events: whole transactions, in order.
     pub(crate) records: Records,
     /// Whether a watcher was interested in any of them when they were published.
@@ -28,8 +23,8 @@ pub(crate) struct MessageBatch {
     pub(crate) last: Revision,
     /// Whether it was closed, so that the open batch waits behind it.
     pub(crate) closed: bool,
-    /// The number of records that were [cut off](Self::cut).
-    pub(crate) cut: usize,
+    /// The number of records that were [split off](Self::split_off_segment).
+    pub(crate) split_off: usize,
 }
 
 /// A batch that is ready for the history and the queues.
@@ -43,7 +38,7 @@ pub(crate) struct Sealed {
 
 impl MessageBatch {
     /// Revisions that were not sent, or that never came in.
-    pub(crate) fn without_messages(gap: Option<Lagged>, last: Revision) -> Self {
+    pub(crate) fn without_messages(gap: Option<Box<Gap>>, last: Revision) -> Self {
         Self {
             gap,
             last,
@@ -90,9 +85,9 @@ impl MessageBatch {
         self.records.len() > segment_events || self.records.total_bytes() > STEP_BYTES
     }
 
-    /// Cuts off the next segment, of whole transactions.
-    pub(crate) fn cut(&mut self, segment_events: usize) -> Self {
-        let left = &self.records[self.cut..];
+    /// Splits off the next segment, of whole transactions.
+    pub(crate) fn split_off_segment(&mut self, segment_events: usize) -> Self {
+        let left = &self.records[self.split_off..];
         let (mut count, mut bytes, mut before) = (0, 0, None);
         for record in left {
             let starts_transaction = before != Some(record.revision);
@@ -111,12 +106,12 @@ impl MessageBatch {
             mem::take(&mut self.records)
         } else {
             let mut records = Records::with_capacity(count, 0);
-            for nth in self.cut..self.cut + count {
+            for nth in self.split_off..self.split_off + count {
                 // Moved, so that the rest holds none of the store's bytes once it is dropped: that
                 // happens under the dispatch lock.
                 records.move_from(&mut self.records, nth);
             }
-            self.cut += count;
+            self.split_off += count;
             records
         };
         Self {
@@ -127,8 +122,8 @@ impl MessageBatch {
         }
     }
 
-    /// Whether every record was [cut off](Self::cut).
-    pub(crate) fn is_cut_up(&self) -> bool {
-        self.cut == self.records.len()
+    /// Whether every record was [split off](Self::split_off_segment).
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.split_off == self.records.len()
     }
 }

@@ -8,10 +8,8 @@
 //!     └ transactions are removed from here, one by one; a segment's memory with its last one
 //! ```
 //!
-//! A resync's gap and the transaction after it share one entry. That transaction is the difference
-//! between the states at both ends of the gap, so it is useless without the gap.
+//! A gap and the transaction that repairs it share one entry, because that transaction is useless without the gap.
 
-mod ages;
 pub(crate) mod blocks;
 
 use std::collections::VecDeque;
@@ -20,27 +18,48 @@ use std::time::{Duration, Instant};
 
 use crate::change::Revision;
 use crate::lagged::{LagReason, Lagged};
-use crate::log::entry::{HistoryEntry, Resync};
-use crate::log::history::ages::Ages;
+use crate::log::gap::Gap;
 use crate::log::history::blocks::{Block, Blocks};
 use crate::log::records::Records;
 use crate::log::segment::{SEGMENT_EVENTS, Segment};
+use crate::options::Filter;
 
 /// One step through the history ends at this many bytes, however few events that is.
 pub(crate) const STEP_BYTES: usize = 256 * 1024;
 
 /// The result of reading the history at a revision.
 #[derive(Debug)]
-pub(crate) enum Step {
+pub(crate) enum HistoryRead {
     /// All records of these segments, except the given number at the start of the first segment.
     /// Nothing is missing between the segments.
     Segments(Vec<Segment>, usize),
     /// These revisions were removed, or never reached the engine. A replay source may have them.
-    Lagged(Lagged),
-    /// A resync. Watchers do not ask the replay source for its gap.
-    Resync(Resync),
+    Missing(Lagged),
+    /// A gap with a repair. Watchers do not ask the replay source for it.
+    Repaired(Gap),
     /// There are no more events. The value is the history's newest revision.
     Head(Revision),
+}
+
+#[derive(Debug)]
+enum Entry {
+    Segment(Segment),
+    /// Boxed, because gaps are rare, and single publishes leave one entry per event.
+    Gap(Box<Gap>),
+}
+
+impl Entry {
+    fn last(&self) -> Revision {
+        match self {
+            Self::Segment(segment) => segment.last(),
+            Self::Gap(gap) => gap.last(),
+        }
+    }
+
+    /// Whether a watch from `start`, which this entry reaches, would start within a gap.
+    fn has_gap_around(&self, start: Revision) -> bool {
+        matches!(self, Self::Gap(gap) if gap.first() < start)
+    }
 }
 
 /// The log itself.
@@ -52,7 +71,7 @@ pub(crate) struct History {
     /// If this is 0, the history keeps no events and only tracks the head.
     max_events: usize,
     max_bytes: usize,
-    entries: VecDeque<HistoryEntry>,
+    entries: VecDeque<Entry>,
     /// The number of entries removed so far. It numbers the first entry, so that a cursor stays
     /// valid while entries are removed.
     removed_entries: u64,
@@ -126,49 +145,37 @@ impl History {
         let number = self.removed_entries + self.entries.len() as u64;
         self.blocks
             .push(number, segment.records.len(), self.removed_entries);
-        self.entries
-            .push_back(HistoryEntry::Segment(segment.searchable()));
+        self.entries.push_back(Entry::Segment(segment.searchable()));
         if segment.first() < self.floor {
             self.remove_below(self.floor, retired);
         }
         self.shrink(retired);
     }
 
-    /// Appends a gap: revisions that never reached the engine.
-    pub(crate) fn append_gap(&mut self, gap: Lagged) {
-        self.head = gap.last;
+    /// Appends a gap. Without a history, the gap must [have no difference](Gap::forget_difference).
+    pub(crate) fn append_gap(&mut self, gap: &Gap, retired: &mut Vec<Segment>) {
+        self.head = gap.last();
         if self.max_events == 0 {
-            self.floor = self.floor.max(gap.last + 1);
-            self.unheld_gap = Some(gap);
-        } else if gap.first < self.floor {
-            // Compacted before it was appended. The floor is never within a gap.
-            self.floor = self.floor.max(gap.last + 1);
-        } else if let Some(HistoryEntry::Gap(last)) = self.entries.back_mut() {
-            last.last = gap.last;
-        } else {
-            self.entries.push_back(HistoryEntry::Gap(gap));
-        }
-    }
-
-    /// Appends a resync. Without a history its difference is part of the gap.
-    pub(crate) fn append_resync(&mut self, resync: Resync, retired: &mut Vec<Segment>) {
-        if self.max_events == 0 {
-            self.append_gap(resync.unhealed(0));
-            retired.extend(resync.difference);
+            self.floor = self.floor.max(gap.last() + 1);
+            self.unheld_gap = Some(gap.lag_for(Filter::All, 0));
             return;
         }
-        self.head = resync.revision();
-        let (events, bytes) = resync.weight_of_lost_keys();
-        self.events += events;
-        self.bytes += bytes;
-        if let Some(difference) = &resync.difference {
-            self.events += difference.records.len();
-            self.bytes += difference.bytes();
+        if let Some(Entry::Gap(before)) = self.entries.back_mut()
+            && !before.has_repair()
+            && !gap.has_repair()
+        {
+            return before.extend_to(gap.last());
         }
-        self.entries.push_back(HistoryEntry::Resync(resync));
+        let (events, bytes) = gap.weight_of_lost_keys();
+        self.events += events + gap.events().map_or(0, |repair| repair.records.len());
+        self.bytes += bytes + gap.events().map_or(0, Segment::bytes);
+        self.entries.push_back(Entry::Gap(Box::new(gap.clone())));
         // It may have been compacted before it was appended.
         self.remove_below(self.floor, retired);
-        self.shrink(retired);
+        // A gap without a repair weighs nothing, so it must not evict a large newest transaction.
+        if gap.has_repair() {
+            self.shrink(retired);
+        }
     }
 
     /// Removes everything below `revision`.
@@ -196,7 +203,7 @@ impl History {
                 self.pop_front(retired);
                 continue;
             }
-            if let HistoryEntry::Segment(segment) = entry {
+            if let Entry::Segment(segment) = entry {
                 let end = segment.records.partition_point(|r| r.revision < revision);
                 self.remove_records(end);
             }
@@ -211,7 +218,7 @@ impl History {
         {
             let only = self.entries.len() == 1;
             let segment = match self.entries.front() {
-                Some(HistoryEntry::Segment(segment)) => segment,
+                Some(Entry::Segment(segment)) => segment,
                 Some(gap) if !only => {
                     self.floor = gap.last() + 1;
                     self.pop_front(retired);
@@ -248,7 +255,7 @@ impl History {
 
     /// Removes the records before `end` from the first entry, which is a segment.
     fn remove_records(&mut self, end: usize) {
-        if let Some(HistoryEntry::Segment(segment)) = self.entries.front() {
+        if let Some(Entry::Segment(segment)) = self.entries.front() {
             self.events -= end - self.removed_records;
             self.bytes -= segment.records.bytes_in(self.removed_records..end);
             self.removed_records = end;
@@ -257,13 +264,17 @@ impl History {
 
     fn pop_front(&mut self, retired: &mut Vec<Segment>) {
         self.blocks.remove(self.removed_entries);
-        let entry = self.entries.pop_front();
-        if let Some(HistoryEntry::Resync(resync)) = &entry {
-            let (events, bytes) = resync.weight_of_lost_keys();
-            self.events -= events;
-            self.bytes -= bytes;
-        }
-        if let Some(segment) = entry.and_then(HistoryEntry::into_segment) {
+        let events = match self.entries.pop_front() {
+            Some(Entry::Segment(segment)) => Some(segment),
+            Some(Entry::Gap(gap)) => {
+                let (events, bytes) = gap.weight_of_lost_keys();
+                self.events -= events;
+                self.bytes -= bytes;
+                gap.into_events()
+            }
+            None => None,
+        };
+        if let Some(segment) = events {
             let end = segment.records.len();
             self.events -= end - self.removed_records;
             self.bytes -= segment.records.bytes_in(self.removed_records..end);
@@ -280,40 +291,35 @@ impl History {
             return (self.floor, true);
         }
         match self.entries.get(self.find(requested, 0)) {
-            Some(gap) if gap.has_gap_around(requested) => {
-                (gap.last() + 1, matches!(gap, HistoryEntry::Gap(_)))
-            }
+            Some(Entry::Gap(gap)) if gap.first() < requested => (gap.last() + 1, !gap.has_repair()),
             _ => (requested, true),
         }
     }
 
     /// Reads one step at `next`. `cursor` remembers the position between steps; it may start with
     /// any value.
-    pub(crate) fn read(&self, next: Revision, cursor: &mut u64) -> Step {
+    pub(crate) fn read(&self, next: Revision, cursor: &mut u64) -> HistoryRead {
         if next < self.floor {
-            return Step::Lagged(self.missing(next));
+            return HistoryRead::Missing(self.missing(next));
         }
         let index = self.find(next, *cursor);
         match self.entries.get(index) {
-            None => Step::Head(self.head),
-            Some(HistoryEntry::Gap(gap)) => {
+            None => HistoryRead::Head(self.head),
+            Some(Entry::Gap(gap)) => {
                 *cursor = self.removed_entries + index as u64 + 1;
-                Step::Lagged(Lagged {
-                    first: gap.first.max(next),
-                    ..*gap
-                })
+                if gap.has_repair() {
+                    HistoryRead::Repaired(Gap::clone(gap))
+                } else {
+                    HistoryRead::Missing(gap.lag_for(Filter::All, next))
+                }
             }
-            Some(HistoryEntry::Resync(resync)) => {
-                *cursor = self.removed_entries + index as u64 + 1;
-                Step::Resync(resync.clone())
-            }
-            Some(HistoryEntry::Segment(first)) => {
+            Some(Entry::Segment(first)) => {
                 let skip = first.records.partition_point(|r| r.revision < next);
                 let mut segments = vec![first.clone()];
                 let (mut events, mut bytes) = (first.records.len(), first.bytes());
                 // Single publishes leave many small segments: one step takes several of them.
                 for entry in self.entries.range(index + 1..) {
-                    let HistoryEntry::Segment(segment) = entry else {
+                    let Entry::Segment(segment) = entry else {
                         break;
                     };
                     events += segment.records.len();
@@ -324,7 +330,7 @@ impl History {
                     segments.push(segment.clone());
                 }
                 *cursor = self.removed_entries + (index + segments.len()) as u64;
-                Step::Segments(segments, skip)
+                HistoryRead::Segments(segments, skip)
             }
         }
     }
@@ -344,8 +350,8 @@ impl History {
         let end = (block.entries.end - self.removed_entries) as usize;
         let entries = self.entries.range(start..end);
         let segments = entries.filter_map(|entry| match entry {
-            HistoryEntry::Segment(segment) => Some(Arc::clone(&segment.records)),
-            HistoryEntry::Gap(_) | HistoryEntry::Resync(_) => None,
+            Entry::Segment(segment) => Some(Arc::clone(&segment.records)),
+            Entry::Gap(_) => None,
         });
         Some(segments.collect())
     }
@@ -381,6 +387,47 @@ impl History {
             return index;
         }
         self.entries.partition_point(|entry| entry.last() < next)
+    }
+}
+
+/// A revision may stay in the history for this fraction of the largest age longer.
+const AGE_PRECISION: u32 = 64;
+
+/// Revisions that were appended together, as far as their age is concerned.
+#[derive(Debug)]
+struct Mark {
+    first_noted: Instant,
+    last_noted: Instant,
+    /// The last of them.
+    upto: Revision,
+}
+
+/// When revisions were appended, for a history that is bounded by age: marks in order,
+/// at most one more than [`AGE_PRECISION`] after each [`expire`](Self::expire).
+#[derive(Debug, Default)]
+struct Ages(VecDeque<Mark>);
+
+impl Ages {
+    /// Notes that everything up to `head` was appended by `now`.
+    fn note(&mut self, head: Revision, now: Instant, max_age: Duration) {
+        match self.0.back_mut() {
+            Some(last) if now - last.first_noted < max_age / AGE_PRECISION => {
+                last.last_noted = now;
+                last.upto = head;
+            }
+            _ => self.0.push_back(Mark {
+                first_noted: now,
+                last_noted: now,
+                upto: head,
+            }),
+        }
+    }
+
+    /// The last revision that is older than `max_age`, if it was not returned before.
+    fn expire(&mut self, now: Instant, max_age: Duration) -> Option<Revision> {
+        let is_expired = |mark: &&Mark| now - mark.last_noted > max_age;
+        let expired = self.0.iter().take_while(is_expired).count();
+        self.0.drain(..expired).next_back().map(|mark| mark.upto)
     }
 }
 

@@ -11,7 +11,7 @@ use crate::end::EndReason;
 use crate::engine::ingress::Ingress;
 use crate::engine::scheduler::ModelledParker;
 use crate::id::WatcherId;
-use crate::log::history::{History, Step};
+use crate::log::history::{History, HistoryRead};
 use crate::log::runs::Runs;
 use crate::log::segment::{Copies, Picks, Run, Segment};
 use crate::options::{Filter, Overflow};
@@ -129,14 +129,14 @@ impl Shared {
                 Taken::Unread(Unread::History(next)) => {
                     let step = self.history.read().read(next, &mut cursor);
                     let upto = match step {
-                        Step::Head(head) => head,
-                        Step::Segments(segments, skip) => {
+                        HistoryRead::Head(head) => head,
+                        HistoryRead::Segments(segments, skip) => {
                             let records = segments.iter().flat_map(|s| s.records.iter());
                             received.extend(records.skip(skip).map(|record| record.revision));
                             segments[segments.len() - 1].last()
                         }
-                        Step::Lagged(lagged) => panic!("{lagged}"),
-                        Step::Resync(resync) => panic!("{resync:?}"),
+                        HistoryRead::Missing(lagged) => panic!("{lagged}"),
+                        HistoryRead::Repaired(resync) => panic!("{resync:?}"),
                     };
                     let next = (upto + 1).max(next);
                     self.queue.advance(next, || self.appended.load(SeqCst));
@@ -292,7 +292,7 @@ fn reliable_publisher_that_waits_for_room_is_woken() {
             send(&sending, 2);
         });
         assert!(ingress.receive().is_some());
-        if let Some(waiter) = ingress.room_made() {
+        if let Some(waiter) = ingress.take_waiter_if_half_free() {
             waiter.wake();
         }
         publisher.join().unwrap();

@@ -2,15 +2,21 @@
 //!
 //! | mode | the dispatcher | the watcher | left |
 //! | --- | --- | --- | --- |
-//! | live | queues each run, less the records below `next` | takes runs, waits if there are none | to behind, by the dispatcher: a run or a [gap](gaps) does not fit |
+//! | live | queues each run and each gap, less the revisions below `next` | takes runs, waits if there are none | to behind, by the dispatcher: a run or a gap does not fit |
 //! | behind | queues nothing | takes the queued runs, then reads on from the history at `next` | to live, by the watcher: `next` is above everything that the history holds, or above a drain's last revision. To parked, by the dispatcher |
 //! | [parked](super::parking) | does not find the queue | the same as behind | to behind, by the watcher, where it would otherwise go live |
 //!
-//! The end is independent of the mode, and any thread can set it. It is set once, unless a close drops events that a
-//! shutdown would have delivered. A watcher reports the end when its queue is empty and its mode is live, so the mode
-//! decides which events it still delivers. An overflow or a close leaves the watcher live, and it reads nothing more.
-//! After a shutdown, a watcher that is behind stays behind, and reads the history to its end. A drain is an end with a
-//! last revision: both modes continue until `next` is above that revision.
+//! The [`Ending`] is independent of the mode, and any thread can set it. A watcher reports its end when its queue is empty
+//! and its mode is live, so the mode decides which events it still delivers.
+//!
+//! | ending | set by | the dispatcher | the watcher | left |
+//! | --- | --- | --- | --- | --- |
+//! | open | registration | follows the mode | follows the mode | to any other |
+//! | draining | a drain, which fixes a last revision | queues up to that revision | follows the mode up to that revision | to early, once that revision is dispatched. To any other end that comes first |
+//! | with the engine | the engine's end | has stopped | reads the history to its end if it is behind | to early, by a close |
+//! | early | an overflow, a close, or a finished drain | goes on without this watcher | is live, and reads nothing more. After a drain, it still follows the mode | never |
+//!
+//! The reason is set once, unless a close drops events that a shutdown would have delivered.
 //!
 //! No event is lost between the modes. The dispatcher appends to the history and then takes this
 //! lock; the watcher takes this lock and then checks whether the history holds more
@@ -22,10 +28,6 @@
 //! the progress from going backwards, `advance` moves `next` even after a close, and `close` reads the dispatched
 //! revision under the lock. `models/loom.rs` covers both.
 
-mod capacity;
-mod ends;
-pub(crate) mod gaps;
-
 use std::collections::VecDeque;
 use std::mem;
 use std::task::Waker;
@@ -34,13 +36,19 @@ use crate::change::{MAX_REVISION, Revision};
 use crate::end::{End, EndReason};
 use crate::id::WatcherId;
 use crate::lagged::Lagged;
+use crate::log::gap::Gap;
 use crate::log::runs::Runs;
 use crate::log::segment::{Copies, Run};
 use crate::options::{Filter, Overflow};
 use crate::stats::WatcherStats;
 use crate::sync::SpinThenSleepMutex;
-use crate::sync::wait::Waiter;
-use gaps::Gap;
+use crate::sync::wait::{Waiter, Wakes};
+
+/// Sparse runs share their segments until the queue holds `capacity_bytes / SHARED_FRACTION` bytes. If every event
+/// were copied out of its segment, a watcher that keeps up would spend most of its time on the copies.
+///
+/// A full segment of long values is a little above a quarter of the default bytes, and must fit.
+const SHARED_FRACTION: usize = 3;
 
 /// Shared by the watcher, its closers and the registry.
 ///
@@ -49,8 +57,8 @@ use gaps::Gap;
 #[derive(Debug)]
 #[repr(C)]
 pub(crate) struct Queue {
-    state: SpinThenSleepMutex<State>,
-    /// The bytes that the queued runs may keep in memory, apart from one [large transaction](capacity).
+    state: SpinThenSleepMutex<QueueState>,
+    /// The bytes that the queued runs may keep in memory, apart from one [large transaction](QueueState::would_keep).
     pub(crate) capacity_bytes: usize,
     /// The number of events that may be queued.
     pub(crate) capacity: u32,
@@ -67,75 +75,121 @@ enum Mode {
     Parked,
 }
 
+/// How far the watcher has ended. The reason takes one byte, so that the hot fields fit into one cache line.
+#[derive(Clone, Copy, Debug)]
+enum Ending {
+    Open,
+    /// The revisions up to [`QueueState::last`] are still due.
+    Draining,
+    /// No event was dispatched without this watcher.
+    WithEngine(End),
+    /// Events from `next` on are dispatched without this watcher, so its progress must stop there.
+    Early(End),
+}
+
+impl Ending {
+    fn reason(self) -> Option<EndReason> {
+        match self {
+            Self::Open => None,
+            Self::Draining => Some(EndReason::Closed),
+            Self::WithEngine(end) | Self::Early(end) => end.reason(),
+        }
+    }
+}
+
 #[derive(Debug)]
 #[repr(C)]
-struct State {
+struct QueueState {
     mode: Mode,
-    end: End,
-    /// Events at or above `next` were dispatched without this watcher, because it ended first.
-    cut_off: bool,
+    ending: Ending,
     /// Whether an overflow leaves the watcher behind instead of cancelling it. This holds from a gap until the watcher
     /// has emptied its queue, because its consumer may be reading the store.
-    has_grace: bool,
+    is_cancel_suspended: bool,
     /// The number of queued events.
     events: u32,
     /// The first revision that was neither queued nor read from the history.
     next: Revision,
-    /// The bytes that the queued runs keep in memory, apart from the [kept](Rare::kept) one.
+    /// The bytes that the queued runs keep in memory, apart from the [kept](QueueExtras::kept) one.
     bytes: usize,
     runs: Runs,
     waiter: Option<Waiter>,
     /// Boxed, because few watchers need it.
-    rare: Option<Box<Rare>>,
+    extras: Option<Box<QueueExtras>>,
 }
 
 #[derive(Debug, Default)]
-struct Rare {
+struct QueueExtras {
     /// The queued gaps. Their revisions determine their order among the runs.
-    gaps: VecDeque<Gap>,
+    gaps: VecDeque<QueuedGap>,
     /// The last revision that a drained watcher delivers.
     last: Option<Revision>,
-    /// A second handle of the waiter: see [`Queue::take_reminder`].
-    reminder: Option<Waiter>,
-    /// The first revision of the run that the queue keeps [without a charge](capacity).
+    /// A second handle of the waiter: see [`Queue::take_backup_waker`].
+    backup_waker: Option<Waiter>,
+    /// The first revision of the run that the queue keeps [without a charge](QueueState::would_keep).
     kept: Option<Revision>,
 }
 
-impl Rare {
+impl QueueExtras {
     fn is_unused(&self) -> bool {
         self.gaps.is_empty()
             && self.last.is_none()
-            && self.reminder.is_none()
+            && self.backup_waker.is_none()
             && self.kept.is_none()
     }
 }
 
-impl State {
+/// A gap as this watcher sees it.
+#[derive(Clone, Copy, Debug)]
+struct QueuedGap {
+    lag: Lagged,
+    /// Whether the watcher asks the store's log before it reports the lag.
+    may_be_filled: bool,
+}
+
+impl QueuedGap {
+    /// The last revision, including the difference that heals the lag.
+    fn last(self) -> Revision {
+        self.lag.last + u64::from(self.lag.heals)
+    }
+
+    fn merges_with(self, next: Self) -> bool {
+        self.lag.last + 1 == next.lag.first
+            && self.may_be_filled == next.may_be_filled
+            && !self.lag.heals
+            && !next.lag.heals
+    }
+}
+
+impl QueueState {
     /// Whether the watcher is behind or parked.
     #[inline]
     fn reads_history(&self) -> bool {
         self.mode != Mode::Live
     }
 
-    fn rare(&mut self) -> &mut Rare {
-        self.rare.get_or_insert_default()
+    fn extras(&mut self) -> &mut QueueExtras {
+        self.extras.get_or_insert_default()
     }
 
     /// The last revision that the watcher may deliver.
     fn last(&self) -> Revision {
-        let last = self.rare.as_ref().and_then(|rare| rare.last);
+        let last = self.extras.as_ref().and_then(|extras| extras.last);
         last.unwrap_or(MAX_REVISION)
     }
 
     /// Whether the watcher was drained, and revisions up to its last one are still due.
     fn is_draining(&self) -> bool {
-        self.end == End::of(EndReason::Closed) && !self.cut_off
+        matches!(self.ending, Ending::Draining)
+    }
+
+    fn has_ended_early(&self) -> bool {
+        matches!(self.ending, Ending::Early(_))
     }
 
     /// Whether the watcher is live, and has no end.
     #[inline]
     fn is_open(&self) -> bool {
-        !self.reads_history() && self.end == End::NONE
+        !self.reads_history() && matches!(self.ending, Ending::Open)
     }
 
     /// Whether the dispatcher queues for this watcher.
@@ -146,10 +200,14 @@ impl State {
 
     /// Called once the last revision of a drain is dispatched. A watcher that is behind reads the rest by itself.
     fn end_drain(&mut self) {
-        if self.is_draining() && !self.reads_history() {
+        // Races with a close and with an overflow, which end a drain too.
+        if !self.is_draining() {
+            return;
+        }
+        if !self.reads_history() {
             self.next = self.next.max(self.last() + 1);
         }
-        self.cut_off = true;
+        self.ending = Ending::Early(End::of(EndReason::Closed));
     }
 
     fn first_queued(&self) -> Option<Revision> {
@@ -164,7 +222,7 @@ impl State {
             return first - 1;
         }
         let own = self.next.saturating_sub(1);
-        if self.reads_history() || self.cut_off {
+        if self.reads_history() || self.has_ended_early() {
             own
         } else {
             own.max(head.min(self.last()))
@@ -185,7 +243,7 @@ impl State {
         if self.is_draining() && self.last() <= dispatched() {
             self.end_drain();
         }
-        let reason = self.end.reason().filter(|_| !self.is_draining());
+        let reason = self.ending.reason().filter(|_| !self.is_draining());
         reason.map(Taken::Ended)
     }
 
@@ -259,6 +317,7 @@ impl Enqueued {
     };
 }
 
+/// # Queueing and taking runs
 impl Queue {
     /// Creates a live queue at revision 0. [`start_at`](Self::start_at) sets the real start.
     pub(crate) fn new(
@@ -277,17 +336,16 @@ impl Queue {
             // A queue never holds more than `u32::MAX` events.
             capacity: u32::try_from(capacity).unwrap_or(u32::MAX),
             capacity_bytes,
-            state: SpinThenSleepMutex::new(State {
+            state: SpinThenSleepMutex::new(QueueState {
                 runs: Runs::default(),
                 events: 0,
                 bytes: 0,
                 next: 0,
                 mode: Mode::Live,
-                end: End::NONE,
-                cut_off: false,
-                has_grace: false,
+                ending: Ending::Open,
+                is_cancel_suspended: false,
                 waiter: None,
-                rare: None,
+                extras: None,
             }),
         }
     }
@@ -325,7 +383,7 @@ impl Queue {
 
     /// Queues the part of a run that the watcher still wants, as far as it fits.
     #[inline(never)]
-    fn enqueue_part(&self, state: &mut State, mut run: Run, copies: &mut Copies) -> Enqueued {
+    fn enqueue_part(&self, state: &mut QueueState, mut run: Run, copies: &mut Copies) -> Enqueued {
         if !state.is_live() {
             return Enqueued {
                 was_behind: state.reads_history(),
@@ -351,10 +409,9 @@ impl Queue {
             self.push_run(state, run, copies);
         }
         let is_cancelled =
-            overflowed.is_some() && self.overflow == Overflow::Cancel && !state.has_grace;
+            overflowed.is_some() && self.overflow == Overflow::Cancel && !state.is_cancel_suspended;
         if is_cancelled {
-            state.end = End::of(EndReason::Overflow);
-            state.cut_off = true;
+            state.ending = Ending::Early(End::of(EndReason::Overflow));
         } else if overflowed.is_some() {
             state.mode = Mode::Behind;
         }
@@ -371,13 +428,13 @@ impl Queue {
     /// A second way to wake a task with [`Overflow::Cancel`], once a quarter of its queue is full.
     ///
     /// The thread that has taken its waiter may get no CPU time to wake it. The publisher would meanwhile fill the
-    /// queue, and cancel a watcher that is not slow. Threads get no reminder, because each would take a system call.
-    pub(crate) fn take_reminder(&self) -> Option<Waiter> {
+    /// queue, and cancel a watcher that is not slow. Threads get no second wake, because each would take a system call.
+    pub(crate) fn take_backup_waker(&self) -> Option<Waiter> {
         let mut state = self.state.lock();
         if state.events < self.capacity / 4 && state.bytes < self.capacity_bytes / 4 {
             return None;
         }
-        state.rare.as_mut()?.reminder.take()
+        state.extras.as_mut()?.backup_waker.take()
     }
 
     /// Moves the queued runs into `ready`, which must be empty. Called by the watcher. `dispatched` reads the revision
@@ -393,7 +450,7 @@ impl Queue {
         if let Some(gap) = state.first_gap() {
             return state.take_up_to(gap, ready);
         }
-        state.has_grace = false;
+        state.is_cancel_suspended = false;
         if !state.runs.is_empty() {
             mem::swap(&mut state.runs, ready);
             state.events = 0;
@@ -429,18 +486,18 @@ impl Queue {
     /// Registers a waiter if the queue is idle. Returns whether it was registered.
     #[inline(always)]
     pub(crate) fn wait(&self, waiter: Waiter) -> bool {
-        self.wait_while(waiter, State::is_idle)
+        self.wait_while(waiter, QueueState::is_idle)
     }
 
-    /// Like [`wait`](Self::wait), for a watcher that is behind and waits for the store's log.
-    pub(crate) fn wait_for_close(&self, waiter: Waiter) -> bool {
-        self.wait_while(waiter, State::is_behind)
+    /// Like [`wait`](Self::wait), for a watcher that is behind and waits for the store's log. A close then wakes it.
+    pub(crate) fn wait_while_behind(&self, waiter: Waiter) -> bool {
+        self.wait_while(waiter, QueueState::is_behind)
     }
 
     #[inline(always)]
-    fn wait_while(&self, waiter: Waiter, waits: impl Fn(&State) -> bool) -> bool {
+    fn wait_while(&self, waiter: Waiter, waits: impl Fn(&QueueState) -> bool) -> bool {
         // Cloning and dropping a waker run user code, so both happen outside of the lock.
-        let mut reminder =
+        let mut backup_waker =
             (self.overflow == Overflow::Cancel && waiter.is_task()).then(|| waiter.clone());
         let mut state = self.state.lock();
         if !waits(&state) {
@@ -448,8 +505,8 @@ impl Queue {
             drop(waiter);
             return false;
         }
-        if reminder.is_some() {
-            mem::swap(&mut state.rare().reminder, &mut reminder);
+        if backup_waker.is_some() {
+            mem::swap(&mut state.extras().backup_waker, &mut backup_waker);
         }
         let old = state.waiter.replace(waiter);
         drop(state);
@@ -508,7 +565,7 @@ impl Queue {
     }
 
     pub(crate) fn end_reason(&self) -> Option<EndReason> {
-        self.state.lock().end.reason()
+        self.state.lock().ending.reason()
     }
 
     pub(crate) fn stats(&self, head: Revision) -> WatcherStats {
@@ -525,6 +582,302 @@ impl Queue {
     /// before the call.
     pub(crate) fn progress(&self, head: Revision) -> Revision {
         self.state.lock().progress(head)
+    }
+}
+
+impl QueueState {
+    fn kept(&self) -> Option<Revision> {
+        self.extras.as_ref()?.kept
+    }
+
+    /// Whether the queue would *keep* this run without a charge, as it does for one large transaction.
+    ///
+    /// Each watcher of a crowd may want slightly different records of that transaction. Their copies would multiply its
+    /// memory, and a charge for the whole transaction would leave no capacity for later events.
+    #[inline(always)]
+    fn would_keep(&self, run: &Run) -> bool {
+        run.is_worth_sharing() && self.kept().is_none()
+    }
+
+    /// Called once the watcher has taken the kept run, if there was one.
+    #[inline]
+    fn forget_kept(&mut self) {
+        if let Some(extras) = &mut self.extras {
+            extras.kept = None;
+            self.extras.take_if(|extras| extras.is_unused());
+        }
+    }
+
+    /// Gives back the capacity of a run that the watcher has taken.
+    fn release(&mut self, run: &Run) {
+        self.events -= run.len() as u32;
+        if self.kept() == Some(run.first()) {
+            self.forget_kept();
+        } else {
+            self.bytes -= run.bytes();
+        }
+    }
+}
+
+/// # Capacity
+///
+/// A run keeps its whole segment in memory, so the queue is charged for the segment, or else copies the run out of it.
+impl Queue {
+    /// Whether the run fits together with its whole segment.
+    #[inline(always)]
+    fn has_room_for(&self, run: &Run, state: &QueueState) -> bool {
+        state.events as usize + run.len() <= self.capacity as usize
+            && state.bytes + run.bytes() <= self.capacity_bytes
+    }
+
+    /// Whether the watcher may keep segments of this many bytes in memory, even for a few of their records.
+    #[inline(always)]
+    pub(crate) fn may_share(&self, bytes: usize) -> bool {
+        bytes <= self.capacity_bytes / SHARED_FRACTION
+    }
+
+    /// Queues a run that fits.
+    #[inline(always)]
+    fn push_run(&self, state: &mut QueueState, mut run: Run, copies: &mut Copies) {
+        if !self.may_share(state.bytes + run.bytes()) {
+            run = self.copy_if_worthwhile(state, run, copies);
+        }
+        state.events += run.len() as u32;
+        if state.would_keep(&run) {
+            state.extras().kept = Some(run.first());
+        } else {
+            state.bytes += run.bytes();
+        }
+        state.runs.push_back(run);
+    }
+
+    /// Copies the run out of its segment, if the segment would take too much of the queue's bytes.
+    #[inline(never)]
+    fn copy_if_worthwhile(&self, state: &QueueState, run: Run, copies: &mut Copies) -> Run {
+        if state.would_keep(&run) {
+            // The queue needs no copy, so every copy counts against the budget that all queues share.
+            copies.detach_unless_dense(run, 0)
+        } else if state.bytes + run.bytes() <= self.capacity_bytes {
+            copies.detach_if_sparse(run, self.capacity_bytes)
+        } else if state.runs.is_empty() {
+            // An empty queue accepts one revision of any size, so the run may far exceed `capacity_bytes`.
+            copies.detach_unless_dense(run, self.capacity_bytes)
+        } else {
+            copies.detach(run)
+        }
+    }
+
+    /// Counts the events from `skip` on that fit into the queue. Only whole revisions count, and the first revision
+    /// always fits into an empty queue.
+    fn count_fitting(&self, run: &Run, skip: usize, state: &QueueState) -> usize {
+        let room = self.capacity.saturating_sub(state.events) as usize;
+        let room_bytes = self.capacity_bytes.saturating_sub(state.bytes);
+        let due = run.len() - skip;
+        if due <= room && run.bytes() <= room_bytes {
+            return due;
+        }
+        let (mut fits, mut bytes) = (0, 0);
+        while fits < due {
+            let start = skip + fits;
+            let end = run.revision_end(start);
+            let must_fit = fits == 0 && state.runs.is_empty();
+            if end - skip > room {
+                return if must_fit { end - skip } else { fits };
+            }
+            bytes += (start..end).map(|nth| run.bytes_of(nth)).sum::<usize>();
+            if bytes > room_bytes && !must_fit {
+                return fits;
+            }
+            fits = end - skip;
+        }
+        fits
+    }
+}
+
+impl QueueState {
+    #[inline]
+    fn first_gap(&self) -> Option<QueuedGap> {
+        self.extras.as_ref()?.gaps.front().copied()
+    }
+
+    /// Takes the runs before the first gap, or else that gap.
+    #[cold]
+    fn take_up_to(&mut self, gap: QueuedGap, ready: &mut Runs) -> Taken {
+        self.take_runs_below(gap.lag.first, ready);
+        if !ready.is_empty() {
+            return Taken::Runs;
+        }
+        if gap.may_be_filled {
+            return Taken::Unread(Unread::Gap(gap.lag));
+        }
+        self.pop_gap();
+        // The difference leaves the queue with its lag, so that no close comes between them.
+        self.take_runs_below(gap.last() + 1, ready);
+        Taken::Gap(gap.lag)
+    }
+
+    fn take_runs_below(&mut self, revision: Revision, ready: &mut Runs) {
+        while self.runs.front().is_some_and(|run| run.first() < revision)
+            && let Some(run) = self.runs.pop_front()
+        {
+            self.release(&run);
+            ready.push_back(run);
+        }
+    }
+
+    fn pop_gap(&mut self) {
+        self.extras().gaps.pop_front();
+        self.extras.take_if(|extras| extras.is_unused());
+    }
+
+    /// The number of queued events that need no read of the store's log first.
+    fn available_events(&self) -> usize {
+        let mut gaps = self.extras.iter().flat_map(|extras| &extras.gaps);
+        let Some(gap) = gaps.find(|gap| gap.may_be_filled) else {
+            return self.events as usize;
+        };
+        let runs = self.runs.iter();
+        let before = runs.take_while(|run| run.first() < gap.lag.first);
+        before.map(Run::len).sum()
+    }
+}
+
+/// # Gaps
+///
+/// A gap concerns every watcher. If all watchers fell behind, thousands would search the history, and could be slower
+/// than the store. They stay live instead: the gap is queued among their runs, and later events follow it. Only a
+/// watcher whose queue is full falls behind, and then finds the gap in the history.
+impl Queue {
+    /// Queues a gap, with this watcher's part of the difference that heals it. Called by the dispatcher. Returns
+    /// whether the watcher has fallen behind instead.
+    pub(crate) fn enqueue_gap(
+        &self,
+        gap: &Gap,
+        may_be_filled: bool,
+        difference: Option<Run>,
+        copies: &mut Copies,
+        wakes: &mut Wakes,
+    ) -> bool {
+        let mut state = self.state.lock();
+        let mut lag = gap.lag_for(self.filter, state.next);
+        lag.last = lag.last.min(state.last());
+        // The lag is empty if the watcher has passed the gap, or was drained before it.
+        if !state.is_live() || lag.first > lag.last {
+            return false;
+        }
+        let gap = QueuedGap { lag, may_be_filled };
+        let difference = difference.filter(|_| gap.lag.heals);
+        state.is_cancel_suspended = true;
+        wakes.push(state.waiter.take());
+        let fits = |run: &Run| self.count_fitting(run, 0, &state) == run.len();
+        if !difference.as_ref().is_none_or(fits) || !self.push_gap(&mut state, gap) {
+            state.mode = Mode::Behind;
+            state.next = gap.lag.first;
+            return true;
+        }
+        if let Some(run) = difference {
+            self.push_run(&mut state, run, copies);
+        }
+        state.next = gap.last() + 1;
+        false
+    }
+
+    /// Returns `false` if the queue has no capacity for another gap.
+    fn push_gap(&self, state: &mut QueueState, gap: QueuedGap) -> bool {
+        let gaps = &mut state.extras().gaps;
+        if let Some(before) = gaps.back_mut().filter(|before| before.merges_with(gap)) {
+            before.lag.last = gap.lag.last;
+            return true;
+        }
+        let bytes = gaps.len() * size_of::<QueuedGap>();
+        if gaps.len() >= self.capacity as usize || bytes >= self.capacity_bytes {
+            return false;
+        }
+        gaps.push_back(gap);
+        true
+    }
+
+    /// Records that the watcher has read the first gap from the store's log, up to this revision.
+    pub(crate) fn fill_gap(&self, upto: Revision) {
+        let mut state = self.state.lock();
+        match state.extras().gaps.front_mut() {
+            Some(gap) if upto < gap.lag.last => gap.lag.first = upto + 1,
+            Some(_) => state.pop_gap(),
+            // The watcher was closed during the read. Its progress must still cover the read: see `advance`.
+            None => state.next = state.next.max(upto + 1),
+        }
+    }
+}
+
+/// # The ends that come from outside: the engine's end, a drain and a close
+impl Queue {
+    /// Ends this watcher after its remaining events, unless it has already ended. Called when the engine ends at
+    /// revision `dispatched`.
+    pub(crate) fn end(&self, reason: EndReason, dispatched: Revision) -> Option<Waiter> {
+        let mut state = self.state.lock();
+        if state.is_draining() && state.last() <= dispatched {
+            state.end_drain();
+        } else if matches!(state.ending, Ending::Open | Ending::Draining) {
+            state.ending = Ending::WithEngine(End::of(reason));
+        }
+        state.waiter.take()
+    }
+
+    /// Ends this watcher after the revision that `last` reads, and returns that revision and the waiter. Returns
+    /// `None` if the watcher has already ended. See [`close`](Self::close) for the reason to read under the lock.
+    pub(crate) fn drain(&self, last: impl Fn() -> Revision) -> Option<(Revision, Option<Waiter>)> {
+        let mut state = self.state.lock();
+        if !matches!(state.ending, Ending::Open) {
+            return None;
+        }
+        state.ending = Ending::Draining;
+        let last = *state.extras().last.insert(last());
+        Some((last, state.waiter.take()))
+    }
+
+    /// The last revision of an unfinished drain.
+    pub(crate) fn draining_up_to(&self) -> Option<Revision> {
+        let state = self.state.lock();
+        state.is_draining().then(|| state.last())
+    }
+
+    /// Called once the last revision of a drain is dispatched.
+    pub(crate) fn end_drain(&self) -> Option<Waiter> {
+        let mut state = self.state.lock();
+        state.end_drain();
+        state.waiter.take()
+    }
+
+    /// Ends this watcher at once. `dispatched` reads the last dispatched revision. It runs under the lock, so that
+    /// its result is at least the revision that an earlier [`progress`](Self::progress) saw. `dropped` is the first
+    /// revision that the watcher has taken but will not deliver. Returns the waiter and the queued runs, which the
+    /// caller must wake and drop outside all locks.
+    pub(crate) fn close(
+        &self,
+        dispatched: impl Fn() -> Revision,
+        dropped: Option<Revision>,
+    ) -> (Option<Waiter>, Runs) {
+        let mut state = self.state.lock();
+        let first_dropped = dropped.or(state.first_queued());
+        let drops_events = state.reads_history() || first_dropped.is_some();
+        // A reason such as a shutdown promises that every event was delivered.
+        let still_holds = |reason: &EndReason| !(drops_events && reason.follows_everything());
+        let reason = state.ending.reason().filter(still_holds);
+        if let Some(first) = first_dropped {
+            state.next = first;
+        } else if !state.reads_history() && !state.has_ended_early() {
+            state.next = state.next.max(dispatched().min(state.last()) + 1);
+        }
+        state.ending = Ending::Early(End::of(reason.unwrap_or(EndReason::Closed)));
+        state.mode = Mode::Live;
+        state.events = 0;
+        state.bytes = 0;
+        let taken = (state.waiter.take(), mem::take(&mut state.runs));
+        // Dropping the backup waker runs user code.
+        let extras = state.extras.take();
+        drop(state);
+        drop(extras);
+        taken
     }
 }
 

@@ -11,7 +11,8 @@ use crate::end::EndReason;
 use crate::engine::chunk::Chunk;
 use crate::engine::numbering::Numbering;
 use crate::error::{PublishError, PublishErrorKind};
-use crate::lagged::Lagged;
+use crate::lagged::{LagReason, Lagged};
+use crate::log::gap::{Gap, Repair};
 use crate::selector::Selector;
 
 impl Sender {
@@ -35,7 +36,11 @@ impl Sender {
         if !self.writers.is_empty() && revisions.last - revisions.first < transactions as u64 {
             self.attribute(revisions.first..=revisions.last);
         }
-        self.pass_over(revisions, events > 0);
+        self.pass_over(
+            revisions.first..=revisions.last,
+            revisions.reason,
+            events > 0,
+        );
         Ok(revisions.last)
     }
 
@@ -53,7 +58,7 @@ impl Sender {
         if let Some(reason) = self.stopped() {
             return Err(PublishErrorKind::Closed(reason));
         }
-        self.pass_over(self.gap_up_to(upto, false), true);
+        self.lose_up_to(upto);
         self.skips.end_doubt();
         Ok(())
     }
@@ -129,10 +134,10 @@ impl Sender {
             // The difference may lack the unpublished changes, and a watcher may get those from the store's log. No
             // state is known to which the difference applies, so the lag covers it too.
             self.note_numbering(Numbering::Store);
-            self.pass_over(self.gap_up_to(revision, false), true);
+            self.lose_up_to(revision);
             return Ok(revision);
         }
-        Ok(self.send_resync(self.gap_up_to(revision - 1, true), None, chunk))
+        Ok(self.send_resync(revision, Repair::Difference, chunk))
     }
 
     /// Publishes the only entry of a chunk, which lacks the changes to `lost_keys`.
@@ -144,24 +149,21 @@ impl Sender {
         let reserved = self.reserve_for(&chunk, WaitPolicy::Block);
         let revision = reserved.inspect_err(|_| self.note_committed(chunk.revisions()))?;
         self.report_skipped_by(&chunk, revision);
-        let empty = Lagged {
-            first: revision,
-            ..self.gap_up_to(revision - 1, true)
-        };
-        Ok(self.send_resync(empty, Some(Arc::new(lost_keys)), chunk))
+        Ok(self.send_resync(revision, Repair::AllBut(Arc::new(lost_keys)), chunk))
     }
 
-    fn send_resync(
-        &mut self,
-        gap: Lagged,
-        lost_keys: Option<Arc<Selector>>,
-        mut chunk: Chunk,
-    ) -> Revision {
-        let (revision, events) = (gap.last + 1, chunk.records.len());
+    fn send_resync(&mut self, revision: Revision, repair: Repair, mut chunk: Chunk) -> Revision {
+        let events = chunk.records.len();
+        let first = if matches!(repair, Repair::Difference) {
+            self.last + 1
+        } else {
+            revision
+        };
+        let gap = Gap::new(first..=revision, LagReason::Lost, repair);
         self.note_numbering(Numbering::Store);
         self.engine.pipeline().revisions.claim(revision);
         let ingress = &self.engine.pipeline().ingress;
-        let closed = ingress.send_resync(gap, lost_keys, &mut chunk.records);
+        let closed = ingress.send_repaired(gap, &mut chunk.records);
         self.take_room(closed);
         self.submitted(revision, events, 1);
         self.skips.forget_upto(revision);

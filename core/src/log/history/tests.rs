@@ -1,5 +1,6 @@
 use super::*;
 use crate::change::Change;
+use crate::log::gap::Repair;
 use crate::log::records::Records;
 use crate::random;
 
@@ -32,19 +33,16 @@ fn read_all(history: &History, mut next: Revision) -> Vec<Result<Revision, Lagge
     let mut seen = Vec::new();
     loop {
         match history.read(next, &mut cursor) {
-            Step::Head(_) => return seen,
-            Step::Lagged(lagged) => {
+            HistoryRead::Head(_) => return seen,
+            HistoryRead::Missing(lagged) => {
                 seen.push(Err(lagged));
                 next = lagged.last + 1;
             }
-            Step::Resync(resync) => {
-                seen.push(Err(match next <= resync.gap.first {
-                    true => resync.gap,
-                    false => resync.unhealed(next),
-                }));
-                next = resync.revision() + 1;
+            HistoryRead::Repaired(gap) => {
+                seen.push(Err(gap.lag_for(Filter::All, next)));
+                next = gap.last() + 1;
             }
-            Step::Segments(segments, skip) => {
+            HistoryRead::Segments(segments, skip) => {
                 next = segments[segments.len() - 1].last() + 1;
                 let records = segments.iter().flat_map(|s| s.records.iter());
                 seen.extend(records.skip(skip).map(|r| Ok(r.revision)));
@@ -132,7 +130,7 @@ fn history_of_zero_events_keeps_only_the_head() {
     history.append(Some(&segment(&[8, 9])), 9, &mut Vec::new());
     assert_eq!(read_all(&history, 8), [Err(removed(8, 9))]);
     assert_eq!((history.head(), history.floor()), (9, 10));
-    history.append_gap(dropped(10, 12));
+    history.append_gap(&gap(10, 12), &mut Vec::new());
     history.append(None, 13, &mut Vec::new());
     let missing = [removed(8, 9), dropped(10, 12), removed(13, 13)];
     assert_eq!(read_all(&history, 8), missing.map(Err));
@@ -143,12 +141,12 @@ fn reliable_gaps_are_merged_and_reported_to_every_reader_that_crosses_them() {
     let mut history = History::new(3, usize::MAX, 0);
     let mut retired = Vec::new();
     history.append(Some(&segment(&[1])), 1, &mut retired);
-    history.append_gap(dropped(2, 3));
-    history.append_gap(dropped(4, 6));
+    history.append_gap(&gap(2, 3), &mut Vec::new());
+    history.append_gap(&gap(4, 6), &mut Vec::new());
     history.append(Some(&segment(&[7])), 7, &mut retired);
-    let gap = |first| Err(dropped(first, 6));
-    assert_eq!(read_all(&history, 1), [Ok(1), gap(2), Ok(7)]);
-    assert_eq!(read_all(&history, 5), [gap(5), Ok(7)]);
+    let lag = |first| Err(dropped(first, 6));
+    assert_eq!(read_all(&history, 1), [Ok(1), lag(2), Ok(7)]);
+    assert_eq!(read_all(&history, 5), [lag(5), Ok(7)]);
     assert_eq!(read_all(&history, 7), [Ok(7)]);
     history.append(Some(&segment(&[8, 9, 10])), 10, &mut retired);
     assert_eq!((history.events(), history.floor()), (3, 8));
@@ -168,17 +166,20 @@ fn compaction_cuts_inside_a_segment_and_below_a_future_floor() {
 }
 
 /// A resync from `first` to `revision`, which has two changes.
-fn resync(first: Revision, revision: Revision) -> Resync {
-    let gap = Lagged {
+fn resync(first: Revision, revision: Revision) -> Gap {
+    Gap::new(first..=revision, LagReason::Lost, Repair::Difference)
+        .with_events(Some(segment(&[revision, revision])))
+}
+
+fn gap(first: Revision, last: Revision) -> Gap {
+    Gap::new(first..=last, LagReason::Dropped, Repair::None)
+}
+
+fn lost(first: Revision, last: Revision, heals: bool) -> Lagged {
+    Lagged {
         reason: LagReason::Lost,
-        heals: true,
-        ..removed(first, revision - 1)
-    };
-    let difference = Some(segment(&[revision, revision]));
-    Resync {
-        gap,
-        difference,
-        lost_keys: None,
+        heals,
+        ..removed(first, last)
     }
 }
 
@@ -187,11 +188,11 @@ fn resync_is_one_unit_for_readers_bounds_and_compaction() {
     let mut history = History::new(4, usize::MAX, 0);
     let mut retired = Vec::new();
     history.append(Some(&segment(&[1, 2])), 2, &mut retired);
-    history.append_resync(resync(3, 9), &mut retired);
+    history.append_gap(&resync(3, 9), &mut retired);
     assert_eq!((history.events(), history.head()), (4, 9));
-    let healed = Err(resync(3, 9).gap);
+    let healed = Err(lost(3, 8, true));
     assert_eq!(read_all(&history, 2), [Ok(2), healed]);
-    assert_eq!(read_all(&history, 9), [Err(resync(3, 9).unhealed(9))]);
+    assert_eq!(read_all(&history, 9), [Err(lost(9, 9, false))]);
     let starts = [2, 3, 4, 9, 10].map(|start| history.oldest_start(start));
     assert_eq!(
         starts,
@@ -200,29 +201,31 @@ fn resync_is_one_unit_for_readers_bounds_and_compaction() {
     // Its events are removed together with the gap.
     history.append(Some(&segment(&[10, 11, 12])), 12, &mut retired);
     assert_eq!((history.events(), history.floor()), (3, 10));
-    history.append_resync(resync(13, 20), &mut retired);
+    history.append_gap(&resync(13, 20), &mut retired);
     history.compact(14, &mut retired);
     assert_eq!((history.events(), history.floor()), (0, 21));
     // Compacted before it came, and without a history.
     history.compact(25, &mut retired);
-    history.append_resync(resync(21, 30), &mut retired);
+    history.append_gap(&resync(21, 30), &mut retired);
     assert_eq!((history.events(), history.floor()), (0, 31));
     let mut none = History::new(0, usize::MAX, 0);
-    none.append_resync(resync(1, 5), &mut retired);
-    assert_eq!(read_all(&none, 1), [Err(resync(1, 5).unhealed(1))]);
+    let mut gap = resync(1, 5);
+    gap.forget_difference();
+    none.append_gap(&gap, &mut retired);
+    assert_eq!(read_all(&none, 1), [Err(lost(1, 5, false))]);
 }
 
 #[test]
 fn no_watch_starts_within_a_gap_and_the_floor_is_never_there() {
     let mut history = History::new(4, usize::MAX, 0);
     let mut retired = Vec::new();
-    history.append_gap(dropped(1, 5));
+    history.append_gap(&gap(1, 5), &mut Vec::new());
     let starts = [1, 2, 5, 6].map(|start| history.oldest_start(start).0);
     assert_eq!(starts, [1, 6, 6, 6]);
     history.compact(3, &mut retired);
     assert_eq!(history.floor(), 6);
     history.compact(8, &mut retired);
-    history.append_gap(dropped(6, 9));
+    history.append_gap(&gap(6, 9), &mut Vec::new());
     assert_eq!(history.floor(), 10);
 }
 

@@ -3,8 +3,8 @@ use std::sync::Arc;
 use super::*;
 use crate::change::Change;
 use crate::lagged::LagReason;
+use crate::log::gap::Repair;
 use crate::log::segment::{Picks, Segment};
-use crate::sync::wait::Wakes;
 
 fn run(revisions: std::ops::Range<Revision>) -> Run {
     let events = revisions.clone().count() as u32;
@@ -102,20 +102,23 @@ fn keeps_one_large_transaction_without_a_charge() {
     assert_eq!(queued(large_run(5)), 0);
 }
 
+fn enqueue_gap(queue: &Queue, revisions: std::ops::RangeInclusive<Revision>) -> bool {
+    let gap = Gap::new(revisions, LagReason::Dropped, Repair::None);
+    queue.enqueue_gap(
+        &gap,
+        false,
+        None,
+        &mut Copies::default(),
+        &mut Wakes::default(),
+    )
+}
+
 #[test]
 fn gap_releases_only_the_charged_bytes() {
     let queue = queue(10_000, 16 << 20);
     let enqueue = |run| queue.enqueue(run, &mut Copies::default());
     enqueue(large_run(1));
-    let lag = Lagged {
-        first: 2,
-        last: 2,
-        reason: LagReason::Dropped,
-        heals: false,
-    };
-    let may_be_filled = false;
-    let gap = Gap { lag, may_be_filled };
-    queue.enqueue_gap(gap, None, &mut Copies::default(), &mut Wakes::default());
+    enqueue_gap(&queue, 2..=2);
     enqueue(large_run(3));
     enqueue(run(4..5));
     let charged = large_run(3).bytes() + run(4..5).bytes();
@@ -130,16 +133,6 @@ fn gap_releases_only_the_charged_bytes() {
 /// A dispatcher that found the watcher before its end may come late.
 #[test]
 fn clean_queue_takes_nothing_after_its_end() {
-    let lag = Lagged {
-        first: 4,
-        last: 5,
-        reason: LagReason::Dropped,
-        heals: false,
-    };
-    let gap = Gap {
-        lag,
-        may_be_filled: false,
-    };
     for is_closed in [true, false] {
         let (filter, overflow) = (Filter::All, Overflow::CatchUp);
         let queue = Queue::new(WatcherId(1), filter, false, overflow, 9, usize::MAX);
@@ -152,7 +145,7 @@ fn clean_queue_takes_nothing_after_its_end() {
             (EndReason::ShutDown, 2, 2)
         };
         assert_eq!(queue.enqueue(run(3..4), &mut Copies::default()).queued, 0);
-        assert!(!queue.enqueue_gap(gap, None, &mut Copies::default(), &mut Wakes::default()));
+        assert!(!enqueue_gap(&queue, 4..=5));
         drop(queue.end(EndReason::Failed, 2));
         assert_eq!((queue.len(), queue.end_reason()), (left, Some(reason)));
         let mut ready = Runs::default();
