@@ -99,8 +99,7 @@ impl<E: Send + 'static> Committer<E> {
         R: Future<Output = Result<Revision, E>>,
         S: Future,
     {
-        // This tells mirrors that the store chooses the revisions. The task reports an engine that has ended.
-        _ = publisher.publish_transactions(Entries::new());
+        publisher.declare_store_revisions();
         let queue = Arc::new(Queue::default());
         let committer = Self {
             queue: Arc::new(CloseOnDrop(Arc::clone(&queue))),

@@ -40,7 +40,7 @@ const MAX_INGRESS_CAPACITY: usize = 1 << 20;
 /// ```
 #[must_use]
 pub struct Builder {
-    config: Config,
+    pub(crate) config: Config,
     thread_name: String,
 }
 
@@ -209,15 +209,6 @@ impl Builder {
         self
     }
 
-    /// Starts at `revision` of another hub, whose revisions this engine reuses. If those start over at each restart,
-    /// this engine's revisions do too.
-    #[doc(hidden)]
-    pub fn derived_from(mut self, original: &Hub, revision: Revision) -> Self {
-        self.config.start_revision = revision;
-        self.config.has_start_revision = original.has_start_revision();
-        self
-    }
-
     /// Declares that the store skips revisions, as one that numbers its commits by a clock or a log position does.
     /// Default: `false`.
     ///
@@ -292,13 +283,6 @@ impl Builder {
         *self.config.epochs.earlier_mut() = lineage;
         self.config.has_lineage = true;
         self
-    }
-
-    /// Whether [`replay`](Self::replay) was called.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn has_replay(&self) -> bool {
-        self.config.replay.is_open()
     }
 
     /// Returns a builder for the next engine of a restored store. The new builder has a new epoch, starts at revision

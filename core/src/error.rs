@@ -302,10 +302,6 @@ impl<T> PublishError<T> {
     pub fn input(&self) -> &T {
         &self.input
     }
-
-    pub(crate) fn map<U>(self, back: impl FnOnce(T) -> U) -> PublishError<U> {
-        PublishError::new(self.kind, back(*self.input))
-    }
 }
 
 /// The reason why a publish failed.

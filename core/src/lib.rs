@@ -58,6 +58,7 @@ mod end;
 mod engine;
 mod error;
 mod event;
+mod hidden;
 mod hub;
 mod id;
 mod lagged;
@@ -90,13 +91,13 @@ pub use bytes::Bytes;
 pub use change::{Change, EventKind, MAX_REVISION, PrevValue, Revision};
 pub use dispatcher::Dispatcher;
 pub use end::EndReason;
-#[doc(hidden)]
-pub use engine::{log_reads::ReplayJob, numbering::Numbering};
 pub use error::{
     BuildError, CompactError, Entries, PublishError, PublishErrorKind, RecvError, RecvTimeoutError,
     ReplayError, TryRecvError, WaitError, WatchError,
 };
 pub use event::{Event, EventRef};
+#[doc(hidden)]
+pub use hidden::{Numbering, ReplayJob, wake_tasks};
 pub use hub::{Hub, Waited};
 pub use id::WatcherId;
 pub use lagged::{LagReason, Lagged};
@@ -106,7 +107,5 @@ pub use reached::Reached;
 pub use replay::{Replay, ReplayRequest, Replayed};
 pub use selector::{Selector, SelectorPart};
 pub use stats::{HistoryStats, Stats, WatcherCounts, WatcherStats};
-#[doc(hidden)]
-pub use sync::wait::wake_tasks;
 pub use unwatched::Unwatched;
 pub use watcher::{Closer, Iter, TryIter, Watcher, stream};

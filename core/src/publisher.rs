@@ -1,36 +1,42 @@
 //! The publisher: the store's end of an engine.
+//!
+//! [`publish`] has the path of a message, and the [sequencer](crate::engine::sequencer) has the rules for writes that
+//! end without a publish.
 
 // Rustdoc lists the methods in the order of these modules. The blank lines keep rustfmt from sorting them.
 mod publish;
 
-mod commit;
 mod tasks;
 
+mod commit;
 mod draft;
-
-mod close;
-mod lossy;
-mod permit;
-
 mod gaps;
 
-mod by;
-mod poll;
+mod close;
+mod permit;
 
 use std::fmt;
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
-use std::thread::{self, JoinHandle};
+use std::task::{Context, Poll};
+use std::thread::JoinHandle;
 
+use crate::change::Revision;
 use crate::end::EndReason;
 use crate::engine::Engine;
 use crate::engine::chunk::Chunk;
+use crate::engine::ingress::Capacity;
+use crate::engine::scheduler::publishing::PublisherState;
 use crate::engine::scheduler::yielding::TimeSlice;
-use crate::engine::sender::Sender;
-pub use by::PublisherBy;
+use crate::engine::sequencer::{Numbering, Sequencer};
+use crate::error::CompactError;
+use crate::options::Writer;
+use crate::replay::Replay;
+use crate::sync::wait::Waiter;
 pub use commit::CommitError;
 pub use draft::Draft;
-pub use lossy::Lossy;
 pub use permit::{Permit, ReserveError};
+pub use without_waiting::Lossy;
 
 /// The store's end of an engine: changes published here reach every matching watcher.
 ///
@@ -98,21 +104,45 @@ pub use permit::{Permit, ReserveError};
 /// ```
 #[must_use = "dropping the publisher shuts the engine down"]
 pub struct Publisher {
-    sender: Sender,
+    pub(crate) engine: Arc<Engine>,
+    pub(crate) sequencer: Sequencer,
+    /// The transactions of the current publish or [`Draft`]. Each publish reuses its memory.
+    chunk: Chunk,
+    /// A lower bound of the free capacity in the ingress.
+    room: Capacity,
+    /// Whether the replay source keeps two changes of a key in one transaction.
+    keeps_every_change: bool,
+    /// The writers to which new transactions are attributed.
+    writers: Vec<Writer>,
+    scheduling: PublisherState,
+    time_slice: TimeSlice,
     /// The thread that `Builder::spawn` started.
     thread: Option<JoinHandle<()>>,
-    time_slice: TimeSlice,
-    /// The changes of the [`Draft`]. Moving this buffer in and out would slow a small publish down.
-    drafted: Chunk,
 }
 
 impl Publisher {
     pub(crate) fn new(engine: Arc<Engine>) -> Self {
+        let pipeline = engine.pipeline();
+        let numbering = Arc::clone(&pipeline.numbering);
+        let mut sequencer = Sequencer::new(pipeline.config.start_revision, numbering);
+        if pipeline.config.sparse_revisions {
+            sequencer.declare_sparse();
+        }
+        let keeps_every_change = engine.call_replay(Replay::keeps_every_change);
+        if keeps_every_change.is_some() {
+            // A store that replays its log has revisions of its own.
+            sequencer.note_numbering(Numbering::Store);
+        }
         Self {
-            sender: Sender::new(engine),
-            thread: None,
-            drafted: Chunk::default(),
+            engine,
+            sequencer,
+            chunk: Chunk::default(),
+            room: Capacity::default(),
+            keeps_every_change: keeps_every_change.unwrap_or(true),
+            writers: Vec::new(),
+            scheduling: PublisherState::new(),
             time_slice: TimeSlice::default(),
+            thread: None,
         }
     }
 
@@ -123,23 +153,152 @@ impl Publisher {
     }
 }
 
-impl Drop for Publisher {
-    fn drop(&mut self) {
-        let engine = self.sender.engine();
-        if engine.pipeline().ended().is_none() && engine.pipeline().closing().is_none() {
-            engine.scheduler.close(if thread::panicking() {
-                EndReason::PublisherPanicked
-            } else {
-                self.sender.shutdown_reason()
+/// # Compacting, tagging changes, and following a remote store
+impl Publisher {
+    /// Removes everything below `revision` from the history. Events that are already in a watcher's queue are still
+    /// delivered.
+    ///
+    /// A later watch that starts below `revision` is refused as compacted, and a watcher that still has to read the
+    /// removed events from the history gets a lag. This call does not trim the store's own log: if a
+    /// [`Replay`](crate::Replay) source has the events, such watchers read them from that source instead.
+    ///
+    /// ```
+    /// # use kvwatch_core::{Builder, Change, WatchError, WatchOptions};
+    /// # use std::time::Duration;
+    /// # let (mut publisher, hub) = Builder::new().spawn()?;
+    /// for value in ["1", "2", "3"] {
+    ///     publisher.publish(Change::put("a", value))?;
+    /// }
+    /// publisher.flush(Duration::from_secs(5))?;
+    /// publisher.compact(3)?;
+    /// let refused = hub.watch_with("a", WatchOptions::new().start_revision(2));
+    /// assert_eq!(refused.unwrap_err(), WatchError::Compacted { requested: 2, oldest: 3 });
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`Future`](CompactError::Future) if `revision` is above the next revision to be published.
+    pub fn compact(&mut self, revision: Revision) -> Result<(), CompactError> {
+        let largest = self.sequencer.last() + 1;
+        if revision > largest {
+            return Err(CompactError::Future {
+                requested: revision,
+                largest,
             });
+        }
+        let mut retired = Vec::new();
+        self.engine
+            .pipeline()
+            .history
+            .write()
+            .compact(revision, &mut retired);
+        Ok(())
+    }
+
+    /// Attributes changes to a writer, so that watches created with
+    /// [`not_by`](crate::WatchOptions::not_by) skip them. The returned guard dereferences to the
+    /// publisher.
+    ///
+    /// ```
+    /// # use kvwatch_core::{Builder, Change, WatchOptions, Writer};
+    /// # futures::executor::block_on(async {
+    /// # let (mut publisher, hub) = Builder::new().spawn()?;
+    /// let me = Writer::new();
+    /// let mut others = hub.watch_with("a", WatchOptions::new().not_by(&me))?;
+    /// publisher.by(&me).publish_transaction([Change::put("a", "1")])?;
+    /// publisher.by(&me).publish_async(Change::put("a", "2")).await?;
+    /// drop(publisher);
+    /// assert_eq!(others.iter().count(), 0);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # }).unwrap();
+    /// ```
+    pub fn by<'a>(&'a mut self, writer: &'a Writer) -> PublisherBy<'a> {
+        self.writers.push(writer.clone());
+        PublisherBy { publisher: self }
+    }
+
+    /// Polls for the lowest revision above `above` that someone is waiting for in
+    /// [`Hub::wait_for`](crate::Hub::wait_for), its async variant, or a mirror.
+    ///
+    /// Use this if you follow a remote store, and must ask that store for its latest revision. You can then ask only
+    /// while someone waits. Afterwards, poll again with the returned revision as `above`. Waits for the end of the
+    /// engine do not count.
+    ///
+    /// Cancel safe: it only registers the waker. Only the waker from the most recent call is woken.
+    ///
+    /// ```
+    /// # use kvwatch_core as kvwatch;
+    /// use kvwatch::Builder;
+    /// use std::task::{Context, Poll, Waker};
+    ///
+    /// let (mut publisher, hub) = Builder::new().spawn()?;
+    /// let mut cx = Context::from_waker(Waker::noop());
+    /// assert_eq!(publisher.poll_wanted(&mut cx, 0), Poll::Pending);
+    /// let mut wait = Box::pin(hub.wait_for_async(7));
+    /// assert!(std::future::Future::poll(wait.as_mut(), &mut cx).is_pending());
+    /// assert_eq!(publisher.poll_wanted(&mut cx, 0), Poll::Ready(Ok(7)));
+    /// assert_eq!(publisher.poll_wanted(&mut cx, 7), Poll::Pending);
+    /// # Ok::<(), kvwatch::BuildError>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Returns the end reason if the engine has stopped.
+    pub fn poll_wanted(
+        &mut self,
+        cx: &mut Context<'_>,
+        above: Revision,
+    ) -> Poll<Result<Revision, EndReason>> {
+        let engine = &self.engine;
+        let publisher = Waiter::Task(cx.waker().clone());
+        let wanted = engine.pipeline().waiters.lowest_above(above, publisher);
+        match (engine.pipeline().ended(), wanted) {
+            (Some(reason), _) => Poll::Ready(Err(reason)),
+            (None, Some(revision)) => Poll::Ready(Ok(revision)),
+            (None, None) => Poll::Pending,
         }
     }
 }
 
+// Declared here, so that rustdoc lists its methods last.
+mod without_waiting;
+
 impl fmt::Debug for Publisher {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Publisher")
-            .field("revision", &self.sender.last())
+            .field("revision", &self.sequencer.last())
             .finish_non_exhaustive()
     }
 }
+
+/// A publisher that attributes its changes to a [`Writer`]. Returned by [`Publisher::by`].
+///
+/// Drop it before anyone else publishes. If it is leaked, every later change is attributed to the
+/// writer.
+#[derive(Debug)]
+pub struct PublisherBy<'a> {
+    publisher: &'a mut Publisher,
+}
+
+impl Deref for PublisherBy<'_> {
+    type Target = Publisher;
+
+    fn deref(&self) -> &Publisher {
+        self.publisher
+    }
+}
+
+impl DerefMut for PublisherBy<'_> {
+    fn deref_mut(&mut self) -> &mut Publisher {
+        self.publisher
+    }
+}
+
+impl Drop for PublisherBy<'_> {
+    fn drop(&mut self) {
+        self.publisher.writers.pop();
+    }
+}
+
+#[cfg(not(any(kvwatch_loom, kvwatch_shuttle)))]
+#[cfg(test)]
+mod tests;

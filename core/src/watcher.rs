@@ -2,10 +2,11 @@
 
 mod closer;
 mod iter;
+mod receive;
 pub mod stream;
-mod tasks;
 
 use std::fmt;
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
@@ -14,16 +15,19 @@ use crate::batch::Batch;
 use crate::bookmark::Bookmark;
 use crate::change::Revision;
 use crate::end::EndReason;
-use crate::engine::log_reads::ReplayJob;
-use crate::engine::receiver::Receiver;
+use crate::engine::catch_up::HistoryCursor;
+use crate::engine::scheduler::receiving::ReceiverState;
 use crate::error::{RecvError, RecvTimeoutError, TryRecvError};
 use crate::event::Event;
 use crate::id::WatcherId;
-use crate::options::WatchOptions;
+use crate::log::records::Records;
+use crate::log::runs::Runs;
+use crate::options::{WatchOptions, Writer};
 use crate::reached::Reached;
 use crate::selector::Selector;
 pub use closer::Closer;
 pub use iter::{Iter, TryIter};
+use stream::BatchStream;
 
 /// Receives every matching event once and in order, or an error that names the missed revisions.
 ///
@@ -72,16 +76,32 @@ pub use iter::{Iter, TryIter};
 /// ```
 #[doc(alias = "WatcherHandle")]
 #[must_use = "a watcher that is dropped is unregistered"]
+// The fields that each receive reads come first: with very many watchers, each cache line is a miss.
+#[repr(C)]
 pub struct Watcher {
-    pub(crate) receiver: Receiver,
+    /// Undelivered runs, taken from the queue or read from the history.
+    ready: Runs,
+    /// The proxy of the first ready run, while its events are delivered one by one.
+    proxy: Option<Arc<Records>>,
+    /// The number of events of the first ready run that were delivered.
+    delivered: u32,
+    /// The number of events that a task has received since it last yielded.
+    in_a_row: u16,
+    scheduling: ReceiverState,
+    /// Whether the watcher has ended as a stream.
+    terminated: bool,
+    /// The writer whose changes this watcher skips.
+    not_by: Option<Writer>,
+    pub(crate) closer: Closer,
+    pub(crate) cursor: HistoryCursor,
+    selector: Selector,
+    start: Revision,
+    /// The bookmark stays at or below this revision, because a wrapper has not yet delivered the later events.
+    pub(crate) bookmark_limit: Revision,
 }
 
 /// # Receiving events
 impl Watcher {
-    pub(crate) fn new(receiver: Receiver) -> Self {
-        Self { receiver }
-    }
-
     /// Blocks the thread until the next event arrives. In a task, call [`recv_async`](Self::recv_async) instead:
     /// blocking there can hang the runtime.
     ///
@@ -105,8 +125,8 @@ impl Watcher {
     /// [`Lagged`](RecvError::Lagged) in place of missed events. [`Closed`](RecvError::Closed) once the
     /// watcher has ended, and on every later call.
     pub fn recv(&mut self) -> Result<Event, RecvError> {
-        self.receiver.fill_until(None)?;
-        Ok(self.receiver.pop())
+        self.fill_until(None)?;
+        Ok(self.pop())
     }
 
     /// Returns the next event without waiting for a publish. After `publish` returns, `try_recv` finds the event,
@@ -136,8 +156,8 @@ impl Watcher {
     /// [unavailable](crate::ReplayError::Unavailable), and if [`inline_dispatch`](crate::Builder::inline_dispatch) is
     /// off.
     pub fn try_recv(&mut self) -> Result<Event, TryRecvError> {
-        self.receiver.try_fill()?;
-        Ok(self.receiver.pop())
+        self.try_fill()?;
+        Ok(self.pop())
     }
 
     /// Blocks the thread for up to `timeout`, until the next event arrives. In a task, wrap
@@ -162,7 +182,7 @@ impl Watcher {
     /// [`recv`](Self::recv).
     pub fn recv_timeout(&mut self, timeout: Duration) -> Result<Event, RecvTimeoutError> {
         self.wait(Instant::now().checked_add(timeout))?;
-        Ok(self.receiver.pop())
+        Ok(self.pop())
     }
 
     /// Blocks the thread until the next event arrives, or until `deadline`. In a task, wrap
@@ -190,7 +210,96 @@ impl Watcher {
     /// As [`recv_timeout`](Self::recv_timeout).
     pub fn recv_deadline(&mut self, deadline: Instant) -> Result<Event, RecvTimeoutError> {
         self.wait(Some(deadline))?;
-        Ok(self.receiver.pop())
+        Ok(self.pop())
+    }
+}
+
+/// # Receiving in a task
+impl Watcher {
+    /// Waits for the next event without blocking the thread. It works on any executor and needs no
+    /// runtime.
+    ///
+    /// A watcher that always has events yields to other tasks after every 256 events: the future returns `Pending` once
+    /// and wakes its task immediately. [`poll_recv`](Self::poll_recv) has no such limit.
+    ///
+    /// Cancel safe: a dropped future has received nothing, and the next receive returns the event. To
+    /// limit the wait, wrap it in your runtime's timeout.
+    ///
+    /// ```
+    /// # use kvwatch_core::{Builder, Change, RecvError};
+    /// # futures::executor::block_on(async {
+    /// # let (mut publisher, hub) = Builder::new().spawn()?;
+    /// let mut watcher = hub.watch("a")?;
+    /// publisher.publish(Change::put("a", "1"))?;
+    /// # drop(publisher);
+    /// loop {
+    ///     match watcher.recv_async().await {
+    ///         Ok(event) => println!("{event:?}"),
+    ///         Err(RecvError::Lagged(missed)) => println!("read the store again: {missed}"),
+    ///         Err(RecvError::Closed(_)) => break,
+    ///     }
+    /// }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # }).unwrap();
+    /// ```
+    ///
+    /// # Errors
+    /// As [`recv`](Self::recv).
+    pub async fn recv_async(&mut self) -> Result<Event, RecvError> {
+        poll_fn(|cx| self.poll_next_event(cx)).await
+    }
+
+    /// Waits for events and takes all available ones, like [`recv_batch`](Self::recv_batch), without
+    /// blocking the thread. Yields to other tasks like [`recv_async`](Self::recv_async).
+    ///
+    /// Cancel safe: a dropped future has received nothing. Every event of a returned batch counts as
+    /// delivered, so read the batch before the next `.await` that may be cancelled.
+    ///
+    /// ```
+    /// # use kvwatch_core::{Builder, Change, Selector};
+    /// # futures::executor::block_on(async {
+    /// # let (mut publisher, hub) = Builder::new().spawn()?;
+    /// let mut watcher = hub.watch(Selector::all())?;
+    /// publisher.publish_transaction([Change::put("a", "1"), Change::put("b", "2")])?;
+    /// assert_eq!(watcher.recv_batch_async().await?.len(), 2);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # }).unwrap();
+    /// ```
+    ///
+    /// # Errors
+    /// As [`recv_batch`](Self::recv_batch).
+    pub async fn recv_batch_async(&mut self) -> Result<Batch<'_>, RecvError> {
+        let poll = |cx: &mut Context<'_>| {
+            if self.gives_way(cx) {
+                return Poll::Pending;
+            }
+            self.poll_ready(cx)
+        };
+        poll_fn(poll).await?;
+        self.count_received(self.ready_len());
+        // Only this borrow of the watcher can take what is ready.
+        Ok(self.pop_all())
+    }
+
+    /// Turns this into a [`Stream`] of transactions. Each item is a `Vec` with the matching events of one transaction,
+    /// in order. After you have handled an item, save the watcher's bookmark, `stream.get_ref().bookmark()`. It never
+    /// stands in the middle of a transaction.
+    ///
+    /// ```
+    /// use futures::StreamExt;
+    /// # use kvwatch_core::{Builder, Change, Selector};
+    /// # futures::executor::block_on(async {
+    /// # let (mut publisher, hub) = Builder::new().spawn()?;
+    /// let mut transactions = hub.watch(Selector::all())?.transactions();
+    /// publisher.publish_transaction([Change::put("a", "1"), Change::delete("b")])?;
+    /// publisher.publish(Change::put("a", "2"))?;
+    /// assert_eq!(transactions.next().await.unwrap()?.len(), 2);
+    /// assert_eq!(transactions.next().await.unwrap()?.len(), 1);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # }).unwrap();
+    /// ```
+    pub fn transactions(self) -> BatchStream {
+        BatchStream { watcher: self }
     }
 }
 
@@ -216,7 +325,7 @@ impl Watcher {
     /// # Errors
     /// As [`recv`](Self::recv). A lag is reported between two batches, never inside one.
     pub fn recv_batch(&mut self) -> Result<Batch<'_>, RecvError> {
-        self.receiver.fill_until(None)?;
+        self.fill_until(None)?;
         Ok(self.pop_all())
     }
 
@@ -233,37 +342,8 @@ impl Watcher {
     /// # Errors
     /// As [`try_recv`](Self::try_recv).
     pub fn try_recv_batch(&mut self) -> Result<Batch<'_>, TryRecvError> {
-        self.receiver.try_fill()?;
+        self.try_fill()?;
         Ok(self.pop_all())
-    }
-
-    /// Like [`try_recv_batch`](Self::try_recv_batch), for use within a poll: it waits for no dispatch.
-    #[doc(hidden)]
-    pub fn recv_dispatched(&mut self) -> Result<Batch<'_>, TryRecvError> {
-        if !self.receiver.fill_dispatched()? {
-            return Err(TryRecvError::Empty);
-        }
-        Ok(self.pop_all())
-    }
-
-    /// Lets the next poll find every event that [`try_recv`](Self::try_recv) would find.
-    #[doc(hidden)]
-    pub fn dispatch_published(&mut self) {
-        self.receiver.dispatch_published();
-    }
-
-    /// Keeps the [`bookmark`](Self::bookmark) at or below a revision, while a wrapper buffers later events.
-    #[doc(hidden)]
-    pub fn limit_bookmark(&mut self, limit: Option<Revision>) {
-        self.receiver.bookmark_limit = limit.unwrap_or(Revision::MAX);
-    }
-
-    /// Called between a pending poll and parking the thread. Returns whether to poll again instead.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn advance_drain(&self) -> bool {
-        let handle = &self.receiver.handle;
-        handle.engine.scheduler.advance_drain(&handle.queue)
     }
 
     /// Like [`recv_batch`](Self::recv_batch), but blocks the thread for at most `timeout`. In a task, wrap
@@ -314,8 +394,8 @@ impl Watcher {
     /// ```
     #[inline]
     pub fn poll_recv(&mut self, cx: &mut Context<'_>) -> Poll<Result<Event, RecvError>> {
-        match self.receiver.poll_fill(cx, None) {
-            Poll::Ready(Ok(())) => Poll::Ready(Ok(self.receiver.pop())),
+        match self.poll_fill(cx, None) {
+            Poll::Ready(Ok(())) => Poll::Ready(Ok(self.pop())),
             Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
             Poll::Pending => Poll::Pending,
         }
@@ -324,7 +404,7 @@ impl Watcher {
     /// Polls for all available events: see [`recv_batch`](Self::recv_batch) and
     /// [`poll_recv`](Self::poll_recv).
     pub fn poll_recv_batch(&mut self, cx: &mut Context<'_>) -> Poll<Result<Batch<'_>, RecvError>> {
-        match self.receiver.poll_fill(cx, None) {
+        match self.poll_fill(cx, None) {
             Poll::Ready(Ok(())) => Poll::Ready(Ok(self.pop_all())),
             Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
             Poll::Pending => Poll::Pending,
@@ -353,18 +433,7 @@ impl Watcher {
     /// # Errors
     /// As [`recv`](Self::recv). A lag that this call reports is not reported again.
     pub fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), RecvError>> {
-        self.receiver.poll_fill(cx, None)
-    }
-
-    /// Like [`poll_ready`](Self::poll_ready), but never reads the store's log. `spawn` must run its job on a
-    /// thread that may block.
-    #[doc(hidden)]
-    pub fn poll_ready_with(
-        &mut self,
-        cx: &mut Context<'_>,
-        spawn: fn(ReplayJob),
-    ) -> Poll<Result<(), RecvError>> {
-        self.receiver.poll_fill(cx, Some(spawn))
+        self.poll_fill(cx, None)
     }
 }
 
@@ -417,7 +486,7 @@ impl Watcher {
     /// The watcher's ID, which is unique within its engine.
     #[must_use]
     pub fn id(&self) -> WatcherId {
-        self.receiver.handle.queue.id
+        self.closer.queue.id
     }
 
     /// Waits until every matching event up to `revision` is in the queue: see
@@ -435,7 +504,7 @@ impl Watcher {
     /// # }).unwrap();
     /// ```
     pub fn wait_for_async(&self, revision: Revision) -> Reached {
-        Reached::new(Arc::clone(&self.receiver.handle.engine), revision)
+        Reached::new(Arc::clone(&self.closer.engine), revision)
     }
 
     /// The keys that this watcher receives events for.
@@ -448,7 +517,7 @@ impl Watcher {
     /// ```
     #[must_use]
     pub fn selector(&self) -> &Selector {
-        &self.receiver.selector
+        &self.selector
     }
 
     /// The first revision that this watcher delivers. If none was requested, this is one above the hub's
@@ -463,7 +532,7 @@ impl Watcher {
     /// ```
     #[must_use]
     pub fn start_revision(&self) -> Revision {
-        self.receiver.start
+        self.start
     }
 
     /// The revision up to which the watcher has delivered every matching event, or reported it as
@@ -494,7 +563,16 @@ impl Watcher {
     /// ```
     #[must_use]
     pub fn progress(&self) -> Revision {
-        self.receiver.progress()
+        if let Some(next) = self.next_ready() {
+            return next - 1;
+        }
+        let Closer { engine, queue, .. } = &self.closer;
+        engine
+            .scheduler
+            .request_dispatch(engine.pipeline().revisions.published());
+        // Read this before the queue, so that every event up to this revision is already queued.
+        let dispatched = engine.pipeline().revisions.dispatched();
+        queue.progress(dispatched).max(self.start - 1)
     }
 
     /// The position from which another watch can resume: the [`progress`](Self::progress) with the
@@ -522,15 +600,13 @@ impl Watcher {
     /// ```
     #[must_use]
     pub fn bookmark(&self) -> Bookmark {
-        let revision = self.receiver.bookmark();
-        let epoch = self
-            .receiver
-            .handle
-            .engine
-            .pipeline()
-            .config
-            .epochs
-            .current();
+        let progress = self.progress().min(self.bookmark_limit);
+        let revision = match self.cursor.healing() {
+            // The difference applies only to the state before the lag.
+            Some(lagged) if progress <= lagged.last => lagged.first - 1,
+            _ => progress,
+        };
+        let epoch = self.closer.engine.pipeline().config.epochs.current();
         Bookmark { epoch, revision }
     }
 
@@ -549,7 +625,7 @@ impl Watcher {
     /// ```
     #[must_use]
     pub fn end_reason(&self) -> Option<EndReason> {
-        self.receiver.handle.queue.end_reason()
+        self.closer.queue.end_reason()
     }
 
     /// The number of events that are available without reading the history. A lag may come before or between them.
@@ -566,14 +642,14 @@ impl Watcher {
     /// ```
     #[must_use]
     pub fn len(&self) -> usize {
-        self.receiver.len()
+        self.ready_len() + self.closer.queue.len()
     }
 
     /// Whether no event is available without reading the history. A published event counts only once it is
     /// dispatched, so use [`try_recv`](Self::try_recv) to learn whether any event is due.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.receiver.is_empty()
+        self.ready.is_empty() && self.closer.queue.len() == 0
     }
 
     /// Whether a lag is queued, or the watcher must read the history because its queue overflowed or it started in the
@@ -594,13 +670,13 @@ impl Watcher {
     /// ```
     #[must_use]
     pub fn is_behind(&self) -> bool {
-        self.receiver.handle.queue.is_behind()
+        self.closer.queue.is_behind()
     }
 
     /// The maximum number of queued events. A single larger transaction may exceed it.
     #[must_use]
     pub fn capacity(&self) -> usize {
-        self.receiver.handle.queue.capacity as usize
+        self.closer.queue.capacity as usize
     }
 
     /// Returns this watcher's options without the start position, to resume it elsewhere.
@@ -618,8 +694,8 @@ impl Watcher {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn options(&self) -> WatchOptions {
-        let queue = &self.receiver.handle.queue;
-        let not_by = self.receiver.not_by.clone();
+        let queue = &self.closer.queue;
+        let not_by = self.not_by.clone();
         let options = WatchOptions {
             not_by,
             ..WatchOptions::new()
@@ -659,7 +735,7 @@ impl Watcher {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn drain(&self) {
-        self.receiver.handle.drain();
+        self.closer.drain();
     }
 
     /// Ends this watcher immediately, and drops its queued events.
@@ -674,7 +750,12 @@ impl Watcher {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn close(&mut self) {
-        self.receiver.close();
+        let dropped = self.next_ready();
+        self.ready = Runs::default();
+        self.proxy = None;
+        self.delivered = 0;
+        self.cursor.release();
+        self.closer.close_from(dropped);
     }
 
     /// Returns a handle that can end this watcher from another thread, even during a receive.
@@ -690,33 +771,16 @@ impl Watcher {
     /// ```
     #[must_use]
     pub fn closer(&self) -> Closer {
-        Closer {
-            handle: self.receiver.handle.clone(),
-        }
-    }
-
-    fn wait(&mut self, deadline: Option<Instant>) -> Result<(), RecvTimeoutError> {
-        if self.receiver.fill_until(deadline)? {
-            Ok(())
-        } else {
-            Err(RecvTimeoutError::Timeout)
-        }
-    }
-
-    fn pop_all(&mut self) -> Batch<'_> {
-        let with_prev = self.receiver.handle.queue.with_prev;
-        let (ready, delivered) = self.receiver.pop_all();
-        Batch::new(ready, delivered, with_prev)
+        self.closer.clone()
     }
 }
 
 impl Drop for Watcher {
     fn drop(&mut self) {
-        let handle = &self.receiver.handle;
-        drop(handle.unregister());
+        drop(self.closer.unregister());
         // A closer may keep the queue alive, so free the queued events now. No receive is waiting, so a registered
         // waiter is dropped instead of woken.
-        drop(handle.queue.close(|| 0, None));
+        drop(self.closer.queue.close(|| 0, None));
     }
 }
 

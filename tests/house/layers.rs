@@ -3,9 +3,8 @@
 /// A module may import the modules of its own line and of the lines below it.
 pub(crate) type Layers = &'static [&'static str];
 
-/// The modules within the engine: its callers, the scheduler, and the data path.
+/// The modules within the engine: catching up, the scheduler, and the data path.
 pub(crate) const ENGINE: Layers = &[
-    "sender receiver",
     "catch_up",
     "log_reads",
     "scheduler",
@@ -13,7 +12,7 @@ pub(crate) const ENGINE: Layers = &[
     "pipeline",
     "deferred scratch",
     "ingress",
-    "chunk config matcher message_batch numbering replay_source revisions spares stragglers waiters",
+    "chunk config matcher message_batch replay_source revisions sequencer spares stragglers waiters",
 ];
 
 /// The directory of each package, with its layers.
@@ -21,6 +20,7 @@ pub(crate) const PACKAGES: &[(&str, Layers)] = &[
     (
         "core",
         &[
+            "hidden",
             "publisher hub watcher batch reached unwatched builder dispatcher",
             "engine",
             "event replay serialize",

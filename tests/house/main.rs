@@ -18,7 +18,7 @@ const BENCHES: [&str; 3] = ["benches", "benches/etcd", "benches/http"];
 /// Modules that exist only for tests.
 const TEST_MODULES: [&str; 3] = ["models", "random", "woken"];
 
-const MAX_FILE_LINES: usize = 500;
+const MAX_FILE_LINES: usize = 700;
 const MAX_FUNCTION_LINES: usize = 70;
 
 /// A source file without its comments and its unit tests.

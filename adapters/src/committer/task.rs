@@ -64,7 +64,7 @@ where
                 None => _ = self.compare().await,
                 Some(None) => {
                     if self.compare().await.is_err() {
-                        self.leave_in_doubt().await;
+                        self.publisher.leave_in_doubt();
                     }
                     break;
                 }
@@ -106,7 +106,7 @@ where
         let reported = self.publisher.lost(stored);
         reported.map_err(|refused| refused.kind())?;
         if self.late_commits > 0 {
-            self.leave_in_doubt().await;
+            self.publisher.leave_in_doubt();
         }
         Ok(())
     }
@@ -142,11 +142,6 @@ where
         let last = permit.publish_transactions(transactions);
         self.is_read_due = last.is_err();
         last.map_err(|error| refused(error.kind()))
-    }
-
-    /// Drops a permit, so that a skipped revision causes a lag, and a shutdown ends with [`EndReason::Unpublished`].
-    async fn leave_in_doubt(&mut self) {
-        drop(self.publisher.reserve_async().await);
     }
 }
 

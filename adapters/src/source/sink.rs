@@ -78,7 +78,7 @@ impl Sink {
     /// A source reports its own gaps, so the sink turns on [sparse revisions](crate::Builder::sparse_revisions) for
     /// each of its publishers.
     pub fn new(mut publisher: Publisher) -> Self {
-        publisher.make_sparse();
+        publisher.declare_sparse_store_revisions();
         let mut sink = Self::without_publisher(publisher.hub());
         sink.publisher = Some(publisher);
         sink
@@ -190,7 +190,7 @@ impl Sink {
                 Ok(())
             }
             Update::Start(mut publisher) => {
-                publisher.make_sparse();
+                publisher.declare_sparse_store_revisions();
                 self.reset();
                 self.state().set(|state| &mut state.origin, None);
                 self.source.shared.set_hub(publisher.hub());

@@ -20,21 +20,13 @@ pub(crate) struct Chunk {
 }
 
 impl Chunk {
-    /// Collects entries into an empty chunk. Drops the store's changes, whose bytes may run user
-    /// code that panics.
-    pub(crate) fn collect<C>(mut self, entries: impl IntoIterator<Item = (Revision, C)>) -> Self
+    /// Replaces the contents with these entries. Drops the store's changes, whose bytes may run user code that panics.
+    /// After a panic, the chunk has the revision of each entry that was begun.
+    pub(crate) fn refill<C>(&mut self, entries: impl IntoIterator<Item = (Revision, C)>)
     where
         C: IntoIterator<Item = Change>,
     {
-        self.extend(entries);
-        self
-    }
-
-    /// Like [`collect`](Self::collect). After a panic, the chunk has the revision of each entry that was begun.
-    pub(crate) fn extend<C>(&mut self, entries: impl IntoIterator<Item = (Revision, C)>)
-    where
-        C: IntoIterator<Item = Change>,
-    {
+        self.discard_leftovers();
         // Not a `for` loop, which moves each change twice more.
         entries.into_iter().for_each(|(revision, changes)| {
             let (before, nth) = (self.records.len(), self.entries.len());
@@ -43,6 +35,14 @@ impl Chunk {
             changes.into_iter().for_each(push);
             self.entries[nth].1 = self.records.len() - before;
         });
+    }
+
+    /// Discards the entries of a leaked draft, or of an iterator that has panicked.
+    #[inline]
+    pub(crate) fn discard_leftovers(&mut self) {
+        if !self.entries.is_empty() {
+            self.clear();
+        }
     }
 
     /// Begins an entry without changes.

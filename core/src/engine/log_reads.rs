@@ -20,8 +20,8 @@ use crate::engine::Engine;
 use crate::error::ReplayError;
 use crate::lagged::Lagged;
 use crate::selector::Selector;
+use crate::sync::catch_panic;
 use crate::sync::trace::emit;
-use crate::sync::unwind::catch_panic;
 use crate::sync::wait::Wakes;
 use crate::sync::{self, Mutex};
 

@@ -15,7 +15,6 @@
 use std::sync::atomic::Ordering::{Acquire, Release, SeqCst};
 
 use crate::change::Revision;
-use crate::engine::numbering::SharedNumbering;
 use crate::sync::{AtomicU64, CachePadded};
 
 #[derive(Debug)]
@@ -27,7 +26,6 @@ pub(crate) struct Revisions {
     unfiltered_up_to: AtomicU64,
     /// The revision of the last commit that `Publisher::commit` has begun.
     committing: AtomicU64,
-    pub(crate) numbering: SharedNumbering,
 }
 
 /// Written for each event, while spinning receivers read `dispatched`.
@@ -49,7 +47,6 @@ impl Revisions {
             dispatched: AtomicU64::new(start),
             unfiltered_up_to: AtomicU64::new(0),
             committing: AtomicU64::new(0),
-            numbering: SharedNumbering::new(),
         }
     }
 

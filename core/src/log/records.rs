@@ -21,8 +21,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::change::{Change, EventKind, PrevValue, Revision};
+use crate::sync::catch_panic;
 use crate::sync::trace::emit;
-use crate::sync::unwind::catch_panic;
 
 /// Keys and values up to this many bytes are copied. Copying a longer one takes more time than it
 /// saves, and handing it out as `Bytes` would copy it once more.
@@ -173,7 +173,7 @@ impl Records {
     }
 
     /// Appends a change. Long keys and values are shared with it, short ones are copied.
-    // Inlined for the reason given at `Sender::publish_one`.
+    // Inlined, because the instruction count limits the speed of publishing.
     #[inline(always)]
     pub(crate) fn push(&mut self, revision: Revision, change: &Change) {
         self.push_with(

@@ -1,13 +1,15 @@
 //! A store's commit and its publish in one call.
 
 use std::error::Error;
-use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::{fmt, mem};
 
 use super::Publisher;
+use super::permit::WaitPolicy;
 use crate::change::{Change, Revision};
-use crate::engine::sender::WaitPolicy;
+use crate::engine::sequencer::Numbering;
 use crate::error::PublishErrorKind;
+use crate::selector::Selector;
 
 /// # Committing and publishing
 impl Publisher {
@@ -78,17 +80,36 @@ impl Publisher {
         changes: impl IntoIterator<Item = Change>,
         commit: impl FnOnce() -> Result<(), E>,
     ) -> Result<Revision, CommitError<E>> {
-        let next = self.sender.next_assigned();
-        let chunk = self.sender.empty_chunk().collect([(next, changes)]);
-        self.sender.begin_commit(&chunk)?;
+        self.chunk
+            .refill([(self.sequencer.next_assigned(), changes)]);
+        self.before_assigning();
+        // From here on, only the end of the engine can refuse the changes.
+        let revision = self.admit_chunk(WaitPolicy::Block)?;
+        self.sequencer.note_numbering(Numbering::EngineForChanges);
+        // A mirror that reads the store from now on may see this commit, and then waits for its revision.
+        self.engine.pipeline().revisions.mark_committing(revision);
         let outcome = catch_unwind(AssertUnwindSafe(commit));
         if !matches!(outcome, Ok(Ok(()))) {
-            self.sender.lose_keys_of(&chunk);
+            self.report_failed_commit(revision);
         }
         let committed = outcome.unwrap_or_else(|panic| resume_unwind(panic));
         committed.map_err(CommitError::Store)?;
-        let published = self.sender.publish_chunk(chunk, WaitPolicy::Try);
-        published.map_err(|refused| refused.kind().into())
+        Ok(self.send_assigned(WaitPolicy::Try)?)
+    }
+
+    /// Reports the chunk as lost, to the watchers of its keys. The failed commit uses up its revision, because a mirror
+    /// may be waiting for that revision.
+    #[cold]
+    fn report_failed_commit(&mut self, revision: Revision) {
+        let failed = mem::take(&mut self.chunk);
+        if self.sequencer.is_in_doubt() {
+            // An earlier write may have changed any key.
+            return self.report_unknown_commit();
+        }
+        self.end_if_revisions_must_match_store();
+        self.chunk.begin(revision);
+        // Capacity is reserved, so this fails only if the engine has stopped, and has nobody to tell.
+        _ = self.send_incomplete(Selector::any(failed.keys().map(Selector::exact)));
     }
 }
 

@@ -1,10 +1,11 @@
 //! Publishing borrowed keys and values.
 
-use std::{fmt, mem};
+use std::fmt;
 
 use super::Publisher;
+use super::permit::WaitPolicy;
 use crate::change::{PrevValue, Revision};
-use crate::engine::sender::WaitPolicy;
+use crate::engine::chunk::Chunk;
 use crate::error::{Entries, PublishError};
 use crate::sync::trace::emit;
 
@@ -90,10 +91,7 @@ impl Publisher {
     /// ```
     #[inline]
     pub fn draft(&mut self) -> Draft<'_> {
-        // Discard the changes of a leaked draft.
-        if self.drafted.len() > 0 {
-            self.drafted.clear();
-        }
+        self.chunk.discard_leftovers();
         Draft {
             publisher: self,
             current: None,
@@ -109,9 +107,9 @@ impl Draft<'_> {
     /// [`Publisher::publish_transactions`], and a transaction may stay empty.
     #[inline]
     pub fn at(&mut self, revision: Revision) -> &mut Self {
-        self.is_ordered &= self.publisher.drafted.last_revision() < Some(revision);
+        self.is_ordered &= self.publisher.chunk.last_revision() < Some(revision);
         self.current = Some(revision);
-        self.publisher.drafted.begin(revision);
+        self.publisher.chunk.begin(revision);
         self
     }
 
@@ -139,12 +137,12 @@ impl Draft<'_> {
     pub fn push(&mut self, key: &[u8], value: Option<&[u8]>, prev: PrevValue<&[u8]>) -> &mut Self {
         let revision = self
             .current
-            .unwrap_or(self.publisher.sender.next_assigned());
-        if self.publisher.drafted.last_revision() != Some(revision) {
-            self.publisher.drafted.begin(revision);
+            .unwrap_or(self.publisher.sequencer.next_assigned());
+        if self.publisher.chunk.last_revision() != Some(revision) {
+            self.publisher.chunk.begin(revision);
             self.unnamed = Some(revision);
         }
-        self.publisher.drafted.push_borrowed(key, value, prev);
+        self.publisher.chunk.push_borrowed(key, value, prev);
         self
     }
 
@@ -198,11 +196,9 @@ impl Draft<'_> {
         if !self.is_ordered {
             return false;
         }
-        let Publisher {
-            sender, drafted, ..
-        } = &mut *self.publisher;
+        let chunk = &mut self.publisher.chunk;
         let named = revision.into();
-        if named > Some(sender.last()) {
+        if named > Some(self.publisher.sequencer.last()) {
             // The failed transaction may not have begun, and its further changes must not join the previous
             // transaction.
             self.current = self.current.max(named);
@@ -213,10 +209,10 @@ impl Draft<'_> {
         self.unnamed.take_if(|unnamed| *unnamed == revision);
         if revision == self.committed {
             // A new attempt under this revision is not committed until its own publish.
-            let earlier = drafted.revisions().rfind(|other| *other < revision);
+            let earlier = chunk.revisions().rfind(|other| *other < revision);
             self.committed = earlier.unwrap_or(0);
         }
-        drafted.remove(revision)
+        chunk.remove(revision)
     }
 
     /// Publishes the transactions, and returns the last published revision. The draft is then empty, and can take
@@ -258,46 +254,40 @@ impl Draft<'_> {
         &mut self,
     ) -> impl Future<Output = Result<Revision, PublishError<Entries>>> {
         // `select!` may drop the future before its first poll.
-        self.committed = self.publisher.drafted.last_revision().unwrap_or(0);
+        self.committed = self.publisher.chunk.last_revision().unwrap_or(0);
         async move {
             // If the engine has stopped, the send reports that, and returns the changes.
-            let _ = self.publisher.room().await;
+            let _ = self.publisher.room_async().await;
             self.send(WaitPolicy::Awaited)
         }
     }
 
     #[inline]
     fn send(&mut self, wait: WaitPolicy) -> Result<Revision, PublishError<Entries>> {
-        let Publisher {
-            sender, drafted, ..
-        } = &mut *self.publisher;
         self.unnamed = None;
         self.is_ordered = true;
         self.committed = 0;
         let sent = if self.current.take().is_some() {
-            sender.send_entries(drafted, wait)
+            self.publisher.send_entries(wait)
         } else {
-            sender.send_assigned(drafted, wait)
+            self.publisher.send_assigned(wait)
         };
-        sent.map_err(|kind| PublishError::new(kind, mem::take(drafted).into_entries()))
+        sent.map_err(|kind| self.publisher.refuse(kind, Chunk::into_entries))
     }
 
     #[cold]
     fn discard(&mut self) {
-        let Publisher {
-            sender, drafted, ..
-        } = &mut *self.publisher;
+        let publisher = &mut *self.publisher;
         if self.current.is_some() {
-            for revision in drafted.revisions() {
-                sender.note_unpublished(revision, revision <= self.committed);
-            }
+            publisher.mark_chunk_unpublished(self.committed);
         } else if self.committed > 0 {
-            sender.lose_unnumbered();
+            // Only the publish was cancelled, so the commit is over, and the lag need not wait.
+            publisher.report_unknown_commit();
         } else {
-            sender.skips.is_in_doubt = true;
+            publisher.sequencer.mark_unknown();
         }
-        let changes = drafted.records.len();
-        drafted.clear();
+        let changes = publisher.chunk.records.len();
+        publisher.chunk.clear();
         emit!(
             warn,
             changes,
@@ -309,7 +299,7 @@ impl Draft<'_> {
 impl Drop for Draft<'_> {
     #[inline]
     fn drop(&mut self) {
-        if self.publisher.drafted.len() > 0 {
+        if self.publisher.chunk.len() > 0 {
             self.discard();
         }
     }
@@ -318,8 +308,8 @@ impl Drop for Draft<'_> {
 impl fmt::Debug for Draft<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Draft")
-            .field("transactions", &self.publisher.drafted.len())
-            .field("changes", &self.publisher.drafted.records.len())
+            .field("transactions", &self.publisher.chunk.len())
+            .field("changes", &self.publisher.chunk.records.len())
             .finish_non_exhaustive()
     }
 }

@@ -1,19 +1,24 @@
-//! Lost revisions, resyncs and resets.
+//! Reporting gaps: lost, skipped and unpublished revisions, and jumps of the store's state.
+//!
+//! The [sequencer](crate::engine::sequencer) decides whether a gap is due, and [`Gap`] says what watchers see of it.
 
 use std::mem;
-use std::time::Duration;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use super::Publisher;
-use crate::bookmark::Lineage;
-use crate::change::{Change, Revision};
+use super::permit::WaitPolicy;
+use crate::change::{Change, MAX_REVISION, Revision};
 use crate::end::EndReason;
 use crate::engine::chunk::Chunk;
-use crate::engine::numbering::Numbering;
-use crate::engine::sender::WaitPolicy;
-use crate::error::{PublishError, PublishErrorKind, WaitError};
+use crate::engine::sequencer::Numbering;
+use crate::error::{PublishError, PublishErrorKind};
+use crate::lagged::LagReason;
+use crate::log::gap::{Gap, Repair};
 use crate::selector::Selector;
+use crate::sync::trace::emit;
 
-/// # Reporting gaps, snapshots and restores
+/// # Reporting gaps and snapshots
 impl Publisher {
     /// Reports every unpublished revision up to `upto` as lost. Watchers get a
     /// [`Lagged`](crate::Lagged) in their place. Never waits, and causes no lag if `upto` was published.
@@ -51,29 +56,19 @@ impl Publisher {
     /// [`Revision`](crate::PublishErrorKind::Revision) above [`MAX_REVISION`](crate::MAX_REVISION), and
     /// [`Closed`](crate::PublishErrorKind::Closed) if the dispatcher is gone.
     pub fn lost(&mut self, upto: Revision) -> Result<(), PublishError<Revision>> {
-        let lost = self.sender.lose(upto);
-        lost.map_err(|kind| PublishError::new(kind, upto))
-    }
-
-    /// Turns on [`sparse_revisions`](crate::Builder::sparse_revisions), for a source or a log that reports its own
-    /// gaps. Returns whether they were on already. Such a store chooses its revisions, so mirrors trust its reads.
-    #[doc(hidden)]
-    pub fn make_sparse(&mut self) -> bool {
-        self.sender.note_numbering(Numbering::Store);
-        mem::replace(&mut self.sender.skips.is_sparse, true)
-    }
-
-    /// Publishes a transaction whose changes to `lost_keys` are unknown. Watchers of any such key get a lag in its
-    /// place, and all others get their events. Waits for capacity like [`publish`](Self::publish).
-    #[doc(hidden)]
-    pub fn publish_incomplete(
-        &mut self,
-        revision: Revision,
-        changes: impl IntoIterator<Item = Change>,
-        lost_keys: Selector,
-    ) -> Result<Revision, PublishErrorKind> {
-        let chunk = self.sender.collect([(revision, changes)]);
-        self.sender.publish_incomplete(chunk, lost_keys)
+        let last = self.sequencer.last();
+        if upto > MAX_REVISION {
+            let kind = PublishErrorKind::Revision { given: upto, last };
+            return Err(PublishError::new(kind, upto));
+        }
+        if upto > last {
+            if let Some(reason) = self.stopped() {
+                return Err(PublishError::new(PublishErrorKind::Closed(reason), upto));
+            }
+            self.send_gap(last + 1..=upto, LagReason::Lost);
+        }
+        self.sequencer.end_doubt();
+        Ok(())
     }
 
     /// Publishes a jump in the store's state to `revision`, for example after a Raft follower installs
@@ -138,86 +133,144 @@ impl Publisher {
     ) -> Result<Revision, PublishError<Vec<Change>>> {
         self.resync_within(revision, changes, WaitPolicy::Block)
     }
+}
 
+impl Publisher {
     pub(super) fn resync_within(
         &mut self,
         revision: Revision,
         changes: impl IntoIterator<Item = Change>,
         wait: WaitPolicy,
     ) -> Result<Revision, PublishError<Vec<Change>>> {
-        let chunk = self.sender.collect([(revision, changes)]);
-        self.sender
-            .resync(chunk, wait)
-            .map_err(|refused| refused.map(Chunk::into_changes))
+        self.collect([(revision, changes)]);
+        self.send_resync(revision, wait)
+            .map_err(|kind| self.refuse(kind, Chunk::into_changes))
     }
 
-    /// Ends the engine before the store rolls back to an earlier state, such as a restored backup,
-    /// where revisions refer to different commits. Call this *before* the store changes, and then build
-    /// a new engine with a new [epoch](crate::Builder::epoch).
-    ///
-    /// Waits for any running read of the [`Replay`](crate::Replay) source, and starts no new one. Every
-    /// watcher gets the events in the history and a lag for the rest, and then ends with
-    /// [`EndReason::SourceReset`]. Iterators and streams report this end as an error.
-    ///
-    /// ```
-    /// # use kvwatch_core as kvwatch;
-    /// use kvwatch::{Builder, Change, EndReason, RecvError};
-    /// use std::time::Duration;
-    ///
-    /// let (mut publisher, hub) = Builder::new().spawn()?;
-    /// let mut watcher = hub.watch("a")?;
-    /// publisher.publish(Change::put("a", "1"))?;
-    /// publisher.reset(Duration::from_secs(5))?;
-    /// assert_eq!(watcher.recv()?.revision(), 1);
-    /// assert_eq!(watcher.recv(), Err(RecvError::Closed(EndReason::SourceReset)));
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    ///
-    /// # Errors
-    /// [`Timeout`](WaitError::Timeout): the reset continues in the background, and the replay source may still be read.
-    /// **Do not change the store yet.** Keep a hub, and wait until [`Hub::ended`](crate::Hub::ended) or
-    /// [`Hub::end_reason`](crate::Hub::end_reason) returns [`EndReason::SourceReset`]. The last read has then returned.
-    /// If the hub ends for another reason, proceed as for `Closed`.
-    ///
-    /// [`Closed`](WaitError::Closed): the engine has ended for another reason, which watchers get instead of
-    /// `SourceReset`. A read of the replay source may still be running, and the engine cannot tell you when it returns.
-    /// **Before you change the store**, make your replay source fail all further reads, and wait for its running ones.
-    /// Also close and discard the engine's mirrors, which do not learn of the reset.
-    pub fn reset(mut self, timeout: Duration) -> Result<(), WaitError> {
-        self.close_replay();
-        self.end(EndReason::SourceReset, timeout)
+    /// Sends the chunk's only transaction as the difference between the last published state and that at `revision`.
+    fn send_resync(
+        &mut self,
+        revision: Revision,
+        wait: WaitPolicy,
+    ) -> Result<Revision, PublishErrorKind> {
+        let first = self.sequencer.last() + 1;
+        if revision == first {
+            // No revision is skipped, so this is an ordinary transaction. It may hold any writer's changes, so it is
+            // attributed to no writer.
+            let writers = mem::take(&mut self.writers);
+            let sent = self.send_entries(wait);
+            self.writers = writers;
+            return sent;
+        }
+        self.admit_chunk(wait)
+            .inspect_err(|_| self.mark_chunk_unpublished(Revision::MAX))?;
+        self.sequencer.note_numbering(Numbering::Store);
+        if self.sequencer.may_lack_write_before(revision) {
+            // The difference may lack that write, and a watcher may get the write from the store's log. No state is
+            // known to which the difference applies, so the lag covers it too.
+            self.send_gap(first..=revision, LagReason::Lost);
+        } else {
+            self.send_repaired(first..=revision, Repair::Difference);
+        }
+        self.chunk.clear();
+        Ok(revision)
     }
 
-    /// Like [`reset`](Self::reset), but returns without waiting. [`Hub::ended`](crate::Hub::ended) awaits the end.
-    #[doc(hidden)]
-    pub fn start_reset(self) {
-        self.close_replay();
-        self.sender.engine().scheduler.close(EndReason::SourceReset);
+    /// Sends the chunk's only transaction, which lacks the changes to `lost_keys`.
+    pub(crate) fn send_incomplete(
+        &mut self,
+        lost_keys: Selector,
+    ) -> Result<Revision, PublishErrorKind> {
+        let revision = self
+            .admit_chunk(WaitPolicy::Block)
+            .inspect_err(|_| self.mark_chunk_unpublished(Revision::MAX))?;
+        self.report_skipped_before(revision);
+        self.sequencer.note_numbering(Numbering::Store);
+        self.send_repaired(revision..=revision, Repair::AllBut(Arc::new(lost_keys)));
+        self.chunk.clear();
+        Ok(revision)
     }
 
-    /// Takes over the lineage of a remote store that has restarted, and switches to its last epoch. Watchers
-    /// continue. Returns `false`, and changes nothing, if that store lacks a revision that was published here, or
-    /// that an accepted bookmark covers: [reset](Self::reset) then.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn adopt_lineage(&mut self, lineage: Lineage) -> bool {
-        let epochs = &self.sender.engine().pipeline().config.epochs;
-        epochs.adopt(lineage, self.sender.last())
+    /// Sends a gap whose repair is in the chunk. The chunk must be [admitted](Self::admit_chunk).
+    fn send_repaired(&mut self, revisions: RangeInclusive<Revision>, repair: Repair) {
+        let (last, events) = (*revisions.end(), self.chunk.records.len());
+        let pipeline = self.engine.pipeline();
+        pipeline.revisions.claim(last);
+        let gap = Gap::new(revisions, LagReason::Lost, repair);
+        let closed = pipeline.ingress.send_repaired(gap, &mut self.chunk.records);
+        self.take_room(closed);
+        self.after_gap(last, events, 1);
+        self.schedule(true, events, true, WaitPolicy::Block);
     }
 
-    /// Notes that the remote store may restart without the publisher noticing, until the next
-    /// [`adopt_lineage`](Self::adopt_lineage).
-    #[doc(hidden)]
-    pub fn await_lineage(&mut self) {
-        self.sender
-            .engine()
-            .pipeline()
-            .config
-            .epochs
-            .await_lineage();
+    /// Sends a gap without a repair, which needs no capacity.
+    pub(super) fn send_gap(&mut self, revisions: RangeInclusive<Revision>, reason: LagReason) {
+        let last = *revisions.end();
+        let pipeline = self.engine.pipeline();
+        pipeline.revisions.claim(last);
+        pipeline
+            .ingress
+            .record_gap(Gap::new(revisions, reason, Repair::None));
+        self.after_gap(last, 0, 0);
+        // Watchers must not wait for the next wanted event.
+        self.engine.scheduler.wake_dispatcher();
     }
 
-    pub(super) fn close_replay(&self) {
-        self.sender.engine().pipeline().config.replay.close();
+    fn after_gap(&mut self, last: Revision, events: usize, transactions: usize) {
+        self.mark_published(last, events, transactions);
+        // A gap concerns every watcher, and so every crowd.
+        let scheduler = &self.engine.scheduler;
+        scheduler.note_crowd(&mut self.scheduling, last, |crowds, _| !crowds.is_empty());
+    }
+
+    /// Reports the revisions that a publish skips, if it starts at `first`, as lost if they may hide a commit.
+    #[inline(always)]
+    pub(super) fn report_skipped_before(&mut self, first: Revision) {
+        if self.sequencer.skips_commit(first) {
+            self.send_gap(self.sequencer.last() + 1..=first - 1, LagReason::Lost);
+        }
+    }
+
+    /// Reports a commit that the engine has not numbered yet as lost. It uses up a revision.
+    #[cold]
+    pub(super) fn report_unknown_commit(&mut self) {
+        self.end_if_revisions_must_match_store();
+        self.sequencer.note_numbering(Numbering::EngineForChanges);
+        // A stopped engine has nobody to tell.
+        _ = self.lost(self.sequencer.next_assigned());
+    }
+
+    /// Called before the engine assigns a revision, which is a guess if an earlier write is in doubt.
+    #[inline(always)]
+    pub(super) fn before_assigning(&mut self) {
+        if self.sequencer.is_in_doubt() {
+            self.end_if_revisions_must_match_store();
+        }
+    }
+
+    /// Called before the engine uses up a revision for a write that may not have one in the store. With a replay source
+    /// or a lineage, the engine ends instead: after a wrong guess, a resume would skip or repeat an event.
+    #[cold]
+    pub(super) fn end_if_revisions_must_match_store(&mut self) {
+        let config = &self.engine.pipeline().config;
+        if config.replay.is_open() || config.has_lineage {
+            emit!(
+                error,
+                "a write has ended without a publish, so the store's next revision is unknown, and the engine ends. To keep it running, pass the store's revisions to `publish_transactions`"
+            );
+            self.stop(EndReason::Unpublished);
+        }
+    }
+
+    /// Marks the chunk's revisions as unpublished. The store certainly has those up to `committed`.
+    #[cold]
+    pub(super) fn mark_chunk_unpublished(&mut self, committed: Revision) {
+        // A store may keep publishing after the end, and its revisions must not pile up.
+        if self.stopped().is_none() {
+            for revision in self.chunk.revisions() {
+                self.sequencer
+                    .mark_unpublished(revision, revision <= committed);
+            }
+        }
     }
 }

@@ -1,14 +1,19 @@
-//! Publishing changes and transactions.
+//! Publishing changes and transactions, and the path of every message into the ingress.
+//!
+//! A publish checks its revisions, waits for [capacity](super::permit), reports the revisions that it skips as a
+//! [gap](super::gaps), claims its own, checks the interest, sends the message, and tells the scheduler.
 
 use std::mem;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::Publisher;
-use crate::change::{Change, Revision};
+use super::permit::WaitPolicy;
+use crate::change::{Change, MAX_REVISION, Revision};
 use crate::engine::chunk::Chunk;
-use crate::engine::sender::WaitPolicy;
-use crate::error::{CompactError, Entries, PublishError};
+use crate::engine::scheduler::publishing::Published;
+use crate::engine::sequencer::Numbering;
+use crate::error::{Entries, PublishError, PublishErrorKind};
 use crate::hub::Hub;
 
 /// # Publishing
@@ -31,62 +36,7 @@ impl Publisher {
     /// [`MAX_REVISION`](crate::MAX_REVISION).
     #[doc(alias = "send")]
     pub fn publish(&mut self, change: Change) -> Result<Revision, PublishError<Change>> {
-        self.sender.publish_one(change, WaitPolicy::Block)
-    }
-
-    /// Like [`publish`](Self::publish) but never waits for capacity. For a transaction, call
-    /// [`try_reserve`](Self::try_reserve).
-    ///
-    /// **Watchers are not told if this call fails.** If the store has committed the change, publish it again before any
-    /// later change. To give watchers a lag instead, use [`publish_lossy`](Self::publish_lossy).
-    ///
-    /// ```
-    /// # use kvwatch_core::{Builder, Change, PublishErrorKind};
-    /// # let (mut publisher, hub) = Builder::new().spawn()?;
-    /// match publisher.try_publish(Change::put("a", "1")) {
-    ///     Ok(revision) => println!("published at revision {revision}"),
-    ///     Err(error) if matches!(error.kind(), PublishErrorKind::Full { .. }) => {
-    ///         println!("try again later: {:?}", error.into_input());
-    ///     }
-    ///     Err(error) => return Err(error.into()),
-    /// }
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    ///
-    /// # Errors
-    /// [`Full`](crate::PublishErrorKind::Full) if the publisher's queue is full, and
-    /// [`Closed`](crate::PublishErrorKind::Closed) and [`Revision`](crate::PublishErrorKind::Revision) as for
-    /// [`publish`](Self::publish). The error returns the change.
-    pub fn try_publish(&mut self, change: Change) -> Result<Revision, PublishError<Change>> {
-        self.sender.publish_one(change, WaitPolicy::Try)
-    }
-
-    /// Like [`publish`](Self::publish) but waits at most `timeout` for capacity. For a transaction, call
-    /// [`reserve_timeout`](Self::reserve_timeout).
-    ///
-    /// **Watchers are not told if this call fails:** see [`try_publish`](Self::try_publish).
-    ///
-    /// ```
-    /// # use kvwatch_core::{Builder, Change};
-    /// # use std::time::Duration;
-    /// # let (mut publisher, hub) = Builder::new().spawn()?;
-    /// let published = publisher.publish_timeout(Change::put("a", "1"), Duration::from_secs(1));
-    /// if let Err(refused) = published {
-    ///     println!("{refused}: {:?} is not published", refused.input());
-    /// }
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    ///
-    /// # Errors
-    /// The errors of [`publish`](Self::publish), and [`Full`](crate::PublishErrorKind::Full) when the
-    /// timeout expires. `OnDispatcher` is returned immediately.
-    pub fn publish_timeout(
-        &mut self,
-        change: Change,
-        timeout: Duration,
-    ) -> Result<Revision, PublishError<Change>> {
-        self.sender
-            .publish_one(change, WaitPolicy::timeout(timeout))
+        self.publish_one(change, WaitPolicy::Block)
     }
 
     /// Publishes these changes in order as one transaction, under one revision. The engine assigns that
@@ -169,7 +119,7 @@ impl Publisher {
     /// ```
     #[must_use]
     pub fn revision(&self) -> Revision {
-        self.sender.last()
+        self.sequencer.last()
     }
 
     /// Returns a handle for registering watchers.
@@ -184,48 +134,52 @@ impl Publisher {
     /// ```
     #[must_use]
     pub fn hub(&self) -> Hub {
-        Hub::new(Arc::clone(self.sender.engine()))
+        Hub::new(Arc::clone(&self.engine))
     }
+}
 
-    /// Removes everything below `revision` from the history. Events that are already in a watcher's queue are still
-    /// delivered.
-    ///
-    /// A later watch that starts below `revision` is refused as compacted, and a watcher that still has to read the
-    /// removed events from the history gets a lag. This call does not trim the store's own log: if a
-    /// [`Replay`](crate::Replay) source has the events, such watchers read them from that source instead.
-    ///
-    /// ```
-    /// # use kvwatch_core::{Builder, Change, WatchError, WatchOptions};
-    /// # use std::time::Duration;
-    /// # let (mut publisher, hub) = Builder::new().spawn()?;
-    /// for value in ["1", "2", "3"] {
-    ///     publisher.publish(Change::put("a", value))?;
-    /// }
-    /// publisher.flush(Duration::from_secs(5))?;
-    /// publisher.compact(3)?;
-    /// let refused = hub.watch_with("a", WatchOptions::new().start_revision(2));
-    /// assert_eq!(refused.unwrap_err(), WatchError::Compacted { requested: 2, oldest: 3 });
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    ///
-    /// # Errors
-    /// [`Future`](CompactError::Future) if `revision` is above the next revision to be published.
-    pub fn compact(&mut self, revision: Revision) -> Result<(), CompactError> {
-        let largest = self.sender.last() + 1;
-        if revision > largest {
-            return Err(CompactError::Future {
-                requested: revision,
-                largest,
+// The instruction count limits the speed of publishing, so common steps are inlined and rare steps are not.
+impl Publisher {
+    /// Like [`send_chunk`](Self::send_chunk) for one change, which needs no copy in the chunk.
+    pub(super) fn publish_one(
+        &mut self,
+        change: Change,
+        wait: WaitPolicy,
+    ) -> Result<Revision, PublishError<Change>> {
+        self.before_assigning();
+        let revision = self.sequencer.next_assigned();
+        if revision > MAX_REVISION {
+            let (given, last) = (revision, self.sequencer.last());
+            return Err(PublishError::new(
+                PublishErrorKind::Revision { given, last },
+                change,
+            ));
+        }
+        if let Err(kind) = self.ensure_room(wait) {
+            return Err(PublishError::new(kind, change));
+        }
+        self.sequencer.note_numbering(Numbering::EngineForChanges);
+        self.report_skipped_before(revision);
+        if !self.writers.is_empty() {
+            self.attribute([revision]);
+        }
+        let pipeline = self.engine.pipeline();
+        let wanted = self.claim(revision) || pipeline.interest.wants(&pipeline.hasher, &change.key);
+        let closed = pipeline
+            .ingress
+            .send(1, wanted, |batch| batch.push(revision, &change));
+        self.take_room(closed);
+        self.mark_published(revision, 1, 1);
+        if wanted {
+            let scheduler = &self.engine.scheduler;
+            scheduler.note_crowd(&mut self.scheduling, revision, |crowds, hasher| {
+                crowds.wants(hasher, &change.key)
             });
         }
-        let mut retired = Vec::new();
-        self.sender
-            .engine()
-            .pipeline()
-            .history
-            .write()
-            .compact(revision, &mut retired);
-        Ok(())
+        self.schedule(wanted, 1, closed > 0, wait);
+        // The change is dropped last, because its bytes may run user code that panics. It is dropped
+        // in place: `drop(change)` would move it first, and wait for the move.
+        Ok(revision)
     }
 
     pub(super) fn publish_changes(
@@ -233,13 +187,13 @@ impl Publisher {
         changes: impl IntoIterator<Item = Change>,
         wait: WaitPolicy,
     ) -> Result<Revision, PublishError<Vec<Change>>> {
-        let next = self.sender.next_assigned();
+        let revision = self.sequencer.next_assigned();
         // If the iterator panics, the write stays in doubt.
-        let was_in_doubt = mem::replace(&mut self.sender.skips.is_in_doubt, true);
-        let chunk = self.sender.empty_chunk().collect([(next, changes)]);
-        self.sender.skips.is_in_doubt = was_in_doubt;
-        let published = self.sender.publish_chunk(chunk, wait);
-        published.map_err(|refused| refused.map(Chunk::into_changes))
+        let write = self.sequencer.begin_write();
+        self.chunk.refill([(revision, changes)]);
+        self.sequencer.settle(&write);
+        self.send_assigned(wait)
+            .map_err(|kind| self.refuse(kind, Chunk::into_changes))
     }
 
     pub(super) fn publish_entries<C: IntoIterator<Item = Change>>(
@@ -247,35 +201,173 @@ impl Publisher {
         entries: impl IntoIterator<Item = (Revision, C)>,
         wait: WaitPolicy,
     ) -> Result<Revision, PublishError<Entries>> {
-        let chunk = self.sender.collect(entries);
-        let published = self.sender.publish_entries(chunk, wait);
-        published.map_err(|refused| refused.map(Chunk::into_entries))
+        self.collect(entries);
+        self.send_entries(wait)
+            .map_err(|kind| self.refuse(kind, Chunk::into_entries))
     }
-}
 
-#[cfg(not(any(kvwatch_loom, kvwatch_shuttle)))]
-#[cfg(test)]
-mod tests {
-    use std::iter;
-    use std::panic::{AssertUnwindSafe, catch_unwind};
-
-    use crate::{Builder, Change, RecvError};
-
-    #[test]
-    fn entries_of_a_panicking_iterator_become_a_lag() {
-        for is_resync in [false, true] {
-            let (mut publisher, hub) = Builder::new().spawn().unwrap();
-            let mut watcher = hub.watch("k").unwrap();
-            let changes = iter::from_fn(|| -> Option<Change> { panic!("on purpose") });
-            let publish = || match is_resync {
-                true => drop(publisher.resync(1, changes)),
-                false => drop(publisher.publish_transactions([(1, changes)])),
-            };
-            assert!(catch_unwind(AssertUnwindSafe(publish)).is_err());
-            publisher
-                .publish_transactions([(2, [Change::put("k", "v")])])
-                .unwrap();
-            assert!(matches!(watcher.recv(), Err(RecvError::Lagged(lag)) if lag.last == 1));
+    /// Fills the chunk with entries that have the store's revisions. If the iterator panics, the revisions collected so
+    /// far count as unpublished and the write is in doubt, because the store may catch the panic and continue.
+    pub(crate) fn collect<C: IntoIterator<Item = Change>>(
+        &mut self,
+        entries: impl IntoIterator<Item = (Revision, C)>,
+    ) {
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| self.chunk.refill(entries))) {
+            self.mark_chunk_unpublished(Revision::MAX);
+            self.sequencer.mark_unknown();
+            resume_unwind(panic);
         }
+    }
+
+    /// Moves a refused chunk into the error, in the form in which the store has passed it.
+    #[cold]
+    pub(super) fn refuse<T>(
+        &mut self,
+        kind: PublishErrorKind,
+        into_input: fn(Chunk) -> T,
+    ) -> PublishError<T> {
+        PublishError::new(kind, into_input(mem::take(&mut self.chunk)))
+    }
+
+    /// Sends the chunk's only transaction, whose revision the engine has assigned.
+    #[inline]
+    pub(super) fn send_assigned(&mut self, wait: WaitPolicy) -> Result<Revision, PublishErrorKind> {
+        if self.chunk.len() > 0 {
+            self.before_assigning();
+            self.sequencer.note_numbering(Numbering::EngineForChanges);
+        }
+        if self.chunk.records.len() > 1 {
+            self.sequencer
+                .note_numbering(Numbering::EngineForTransactions);
+        }
+        self.send_chunk(wait)
+    }
+
+    /// Sends the chunk under the store's own revisions. If it is refused, those revisions count as unpublished.
+    #[inline]
+    pub(super) fn send_entries(&mut self, wait: WaitPolicy) -> Result<Revision, PublishErrorKind> {
+        self.sequencer.note_numbering(Numbering::Store);
+        self.check_passed_over()
+            .and_then(|()| self.send_chunk(wait))
+            .inspect_err(|_| self.mark_chunk_unpublished(Revision::MAX))
+    }
+
+    /// Sends the chunk as one message, and empties it. A refused chunk stays as it is.
+    fn send_chunk(&mut self, wait: WaitPolicy) -> Result<Revision, PublishErrorKind> {
+        let Some(first) = self.chunk.revisions().next() else {
+            return match self.stopped() {
+                Some(reason) => Err(PublishErrorKind::Closed(reason)),
+                None => Ok(self.sequencer.last()),
+            };
+        };
+        let last = self.admit_chunk(wait)?;
+        self.report_skipped_before(first);
+        if !self.writers.is_empty() {
+            self.attribute(self.chunk.revisions());
+        }
+        let (events, transactions) = (self.chunk.records.len(), self.chunk.len());
+        let pipeline = self.engine.pipeline();
+        let is_wanted = |key| pipeline.interest.wants(&pipeline.hasher, key);
+        let wanted = self.claim(last) || self.chunk.keys().any(is_wanted);
+        if wanted {
+            let scheduler = &self.engine.scheduler;
+            scheduler.note_crowd(&mut self.scheduling, last, |crowds, hasher| {
+                self.chunk.keys().any(|key| crowds.wants(hasher, key))
+            });
+        }
+        let records = &mut self.chunk.records;
+        let closed = pipeline
+            .ingress
+            .send(events, wanted, |batch| batch.append(records, last));
+        self.take_room(closed);
+        self.mark_published(last, events, transactions);
+        self.schedule(wanted, events, closed > 0, wait);
+        self.chunk.clear();
+        Ok(last)
+    }
+
+    /// Checks the chunk, and ensures capacity for it. Returns its last revision.
+    #[inline(always)]
+    pub(super) fn admit_chunk(&mut self, wait: WaitPolicy) -> Result<Revision, PublishErrorKind> {
+        let last = self
+            .chunk
+            .check(self.sequencer.last(), self.keeps_every_change)?;
+        self.ensure_room(wait)?;
+        Ok(last)
+    }
+
+    /// Fails if the chunk skips an unpublished revision between two of its own revisions.
+    #[inline]
+    fn check_passed_over(&self) -> Result<(), PublishErrorKind> {
+        if !self.sequencer.has_unpublished() {
+            return Ok(());
+        }
+        let last = self
+            .chunk
+            .check(self.sequencer.last(), self.keeps_every_change)?;
+        let first = self.chunk.revisions().next().unwrap_or(last);
+        let mut within = self.sequencer.unpublished_in(first..last);
+        match within.find(|revision| !self.chunk.contains(*revision)) {
+            Some(revision) => Err(PublishErrorKind::PassedOver { revision }),
+            None => Ok(()),
+        }
+    }
+
+    /// Attributes these revisions to the current writers. This must precede the send, because a watcher may receive an
+    /// event before its publish returns.
+    #[cold]
+    pub(super) fn attribute(&self, revisions: impl IntoIterator<Item = Revision>) {
+        for revision in revisions {
+            for writer in &self.writers {
+                writer.add(self.engine.pipeline().config.epochs.current(), revision);
+            }
+        }
+    }
+
+    /// Claims everything up to `revision`. Returns `true` if the caller can treat the message as wanted, without a
+    /// check of the interest.
+    ///
+    /// That check must follow the claim. It races with `Hub::watch_with`, which raises the interest and then reads the
+    /// claim: either the event counts as wanted, or the watch starts after it.
+    #[inline(always)]
+    fn claim(&self, revision: Revision) -> bool {
+        let skips_interest = self.scheduling.skips_interest();
+        if skips_interest {
+            self.engine.pipeline().revisions.claim_unordered(revision);
+        } else {
+            self.engine.pipeline().revisions.claim(revision);
+        }
+        skips_interest
+    }
+
+    /// Marks everything up to `last` as published, once its message or its gap is in the ingress.
+    #[inline(always)]
+    pub(super) fn mark_published(&mut self, last: Revision, events: usize, transactions: usize) {
+        self.sequencer.mark_published(last);
+        let counters = &self.engine.pipeline().counters;
+        counters.published_events.add_unshared(events);
+        counters.published_transactions.add_unshared(transactions);
+        self.engine.pipeline().revisions.mark_published(last);
+    }
+
+    #[inline(always)]
+    pub(super) fn schedule(
+        &mut self,
+        is_wanted: bool,
+        events: usize,
+        closes_batch: bool,
+        wait: WaitPolicy,
+    ) {
+        let message = Published {
+            revision: self.sequencer.last(),
+            events,
+            is_wanted,
+            closes_batch,
+            fills_ingress: self.room.is_empty(),
+            is_async: wait.is_async(),
+        };
+        self.engine
+            .scheduler
+            .after_publish(&mut self.scheduling, message);
     }
 }

@@ -1,15 +1,12 @@
 //! Publishing in tasks, on any executor.
 
-use std::future::poll_fn;
 use std::thread;
 
 use super::Publisher;
-use super::permit::{Permit, ReserveError};
+use super::permit::WaitPolicy;
 use crate::change::{Change, Revision};
-use crate::end::EndReason;
-use crate::engine::sender::WaitPolicy;
-use crate::error::{Entries, PublishError, WaitError};
-use crate::sync::unwind::catch_panic;
+use crate::error::{Entries, PublishError};
+use crate::sync::catch_panic;
 
 /// # Publishing from async tasks
 ///
@@ -51,40 +48,6 @@ use crate::sync::unwind::catch_panic;
 ///   again. If a later publish skips them, it reports them as [lost](Self::lost). If the publisher shuts down first,
 ///   watchers end with [`EndReason::Unpublished`].
 impl Publisher {
-    /// Waits until the publisher's queue has capacity for one publish call. Publishing through the [`Permit`] then
-    /// does not wait.
-    ///
-    /// Cancel safe: neither a dropped future nor an unused permit uses capacity. A dropped future reports nothing to
-    /// watchers, but [a dropped permit](Permit#a-dropped-permit) leaves its write in doubt.
-    ///
-    /// ```
-    /// # use kvwatch_core::{Builder, Change};
-    /// # futures::executor::block_on(async {
-    /// # let (mut publisher, _hub) = Builder::new().spawn()?;
-    /// let change = Change::put("a", "1");
-    /// // If the task is cancelled here, `change` is not lost.
-    /// let permit = publisher.reserve_async().await?;
-    /// assert_eq!(permit.publish(change)?, 1);
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// # }).unwrap();
-    /// ```
-    ///
-    /// # Errors
-    /// [`ReserveError`] if the engine has stopped.
-    pub async fn reserve_async(&mut self) -> Result<Permit<'_>, ReserveError> {
-        self.room().await.map_err(ReserveError::from)?;
-        Ok(Permit::new(self, WaitPolicy::Awaited))
-    }
-
-    /// Yields if the task has used up its time slice, and then waits for capacity. A caller that publishes next may
-    /// ignore the error, because the publish reports it again and returns the changes.
-    pub(super) async fn room(&mut self) -> Result<(), EndReason> {
-        self.time_slice
-            .yield_if_due(&self.sender.engine().scheduler)
-            .await;
-        poll_fn(|cx| self.poll_reserve(cx)).await
-    }
-
     /// The async version of [`publish`](Self::publish).
     ///
     /// If the future is dropped before it completes, watchers get [a lag or an end](Self#publishing-from-async-tasks) in place of the change.
@@ -107,12 +70,9 @@ impl Publisher {
         &mut self,
         change: Change,
     ) -> impl Future<Output = Result<Revision, PublishError<Change>>> {
-        let mut unnumbered = Unnumbered::new(self);
-        async move {
-            let _ = unnumbered.publisher.room().await;
-            let publisher = unnumbered.take();
-            publisher.sender.publish_one(change, WaitPolicy::Awaited)
-        }
+        self.when_ready((), report_unnumbered, |publisher, ()| {
+            publisher.publish_one(change, WaitPolicy::Awaited)
+        })
     }
 
     /// The async version of [`publish_transaction`](Self::publish_transaction).
@@ -125,12 +85,9 @@ impl Publisher {
         &mut self,
         changes: impl IntoIterator<Item = Change>,
     ) -> impl Future<Output = Result<Revision, PublishError<Vec<Change>>>> {
-        let mut unnumbered = Unnumbered::new(self);
-        async move {
-            let _ = unnumbered.publisher.room().await;
-            let publisher = unnumbered.take();
+        self.when_ready((), report_unnumbered, |publisher, ()| {
             publisher.publish_changes(changes, WaitPolicy::Awaited)
-        }
+        })
     }
 
     /// The async version of [`publish_transactions`](Self::publish_transactions).
@@ -155,12 +112,9 @@ impl Publisher {
         &mut self,
         entries: impl IntoIterator<Item = (Revision, C)>,
     ) -> impl Future<Output = Result<Revision, PublishError<Entries>>> {
-        let mut unpublished = Unpublished::new(self, entries);
-        async move {
-            let _ = unpublished.publisher.room().await;
-            let (publisher, entries) = unpublished.take();
+        self.when_ready(entries, mark_unpublished, |publisher, entries| {
             publisher.publish_entries(entries, WaitPolicy::Awaited)
-        }
+        })
     }
 
     /// The async version of [`resync`](Self::resync).
@@ -175,146 +129,70 @@ impl Publisher {
         revision: Revision,
         changes: impl IntoIterator<Item = Change>,
     ) -> impl Future<Output = Result<Revision, PublishError<Vec<Change>>>> {
-        let mut unpublished = Unpublished::new(self, [(revision, changes)]);
-        async move {
-            let _ = unpublished.publisher.room().await;
-            let (publisher, [(revision, changes)]) = unpublished.take();
+        self.when_ready([(revision, ())], mark_unpublished, move |publisher, _| {
             publisher.resync_within(revision, changes, WaitPolicy::Try)
-        }
+        })
     }
 
-    /// The async version of [`close`](Self::close), without a timeout. The shutdown begins with this
-    /// call, and continues if the future is dropped. The thread from
-    /// [`Builder::spawn`](crate::Builder::spawn) is not joined, but has no work left when the future
-    /// completes.
-    ///
-    /// ```
-    /// # use kvwatch_core::{Builder, Change, EndReason, RecvError};
-    /// # futures::executor::block_on(async {
-    /// # let (mut publisher, hub) = Builder::new().spawn()?;
-    /// let mut watcher = hub.watch("a")?;
-    /// publisher.publish_async(Change::put("a", "1")).await?;
-    /// publisher.close_async().await?;
-    /// assert_eq!(watcher.recv_async().await?.revision(), 1);
-    /// assert_eq!(watcher.recv_async().await, Err(RecvError::Closed(EndReason::ShutDown)));
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// # }).unwrap();
-    /// ```
-    ///
-    /// # Errors
-    /// [`Closed`](WaitError::Closed) if the dispatcher had stopped for another reason.
-    pub fn close_async(&mut self) -> impl Future<Output = Result<(), WaitError>> + Send + use<> {
-        self.end_async(self.sender.shutdown_reason())
-    }
-
-    /// The async version of [`reset`](Self::reset), without a timeout. The reset begins with this call,
-    /// and continues if the future is dropped.
-    ///
-    /// ```
-    /// # use kvwatch_core::{Builder, EndReason, RecvError};
-    /// # futures::executor::block_on(async {
-    /// # let (publisher, hub) = Builder::new().spawn()?;
-    /// let mut watcher = hub.watch("a")?;
-    /// publisher.reset_async().await?;
-    /// let reset = RecvError::Closed(EndReason::SourceReset);
-    /// assert_eq!(watcher.recv_async().await, Err(reset));
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// # }).unwrap();
-    /// ```
-    ///
-    /// # Errors
-    /// [`Closed`](WaitError::Closed) if the engine has ended for another reason. **Do not change the store yet**: see
-    /// [`reset`](Self::reset).
-    pub fn reset_async(mut self) -> impl Future<Output = Result<(), WaitError>> + Send {
-        self.close_replay();
-        self.end_async(EndReason::SourceReset)
-    }
-
-    /// Ends the engine after everything published. The future waits for the end.
-    fn end_async(
+    /// Waits for capacity, and then calls `publish`. If the future is dropped before that, it calls `cancel` instead.
+    #[inline]
+    fn when_ready<T, R>(
         &mut self,
-        reason: EndReason,
-    ) -> impl Future<Output = Result<(), WaitError>> + Send + use<> {
-        // No event has this revision, so the wait ends when the engine does.
-        let ended = self.hub().wait_for_async(Revision::MAX);
-        self.sender.close(reason);
+        input: T,
+        cancel: fn(&mut Self, T),
+        publish: impl FnOnce(&mut Self, T) -> R,
+    ) -> impl Future<Output = R> {
+        // Created before the future, because `select!` may drop a future before its first poll.
+        let mut waiting = WaitingCommit {
+            publisher: self,
+            input: Some(input),
+            cancel,
+        };
         async move {
-            match ended.await {
-                Err(WaitError::Closed { reason: end, .. }) if end == reason => Ok(()),
-                other => other,
-            }
+            // If the engine has stopped, the publish reports that, and returns the changes.
+            _ = waiting.publisher.room_async().await;
+            let input = waiting.input.take().expect("it is taken once");
+            publish(waiting.publisher, input)
         }
     }
 }
 
-/// A commit that waits for capacity, and has no revision yet. Dropping it before the publish reports it as lost.
-///
-/// It is created before the future, because `select!` may drop a future before its first poll.
-struct Unnumbered<'a> {
+/// A commit of the store that waits for capacity.
+struct WaitingCommit<'a, T> {
     publisher: &'a mut Publisher,
-    is_taken: bool,
+    /// `None` once the publish has begun.
+    input: Option<T>,
+    cancel: fn(&mut Publisher, T),
 }
 
-impl<'a> Unnumbered<'a> {
-    fn new(publisher: &'a mut Publisher) -> Self {
-        Self {
-            publisher,
-            is_taken: false,
-        }
-    }
-
-    /// Takes the publisher. The caller must publish at once, because the drop no longer reports a loss.
-    #[inline]
-    fn take(&mut self) -> &mut Publisher {
-        self.is_taken = true;
-        self.publisher
-    }
-}
-
-impl Drop for Unnumbered<'_> {
+impl<T> Drop for WaitingCommit<'_, T> {
     #[inline]
     fn drop(&mut self) {
-        if !self.is_taken {
-            self.publisher.sender.lose_unnumbered();
-        }
-    }
-}
-
-/// Entries that wait for capacity. Dropping them before the publish notes their revisions as unpublished.
-struct Unpublished<'a, C, E: IntoIterator<Item = (Revision, C)>> {
-    publisher: &'a mut Publisher,
-    entries: Option<E>,
-}
-
-impl<'a, C, E: IntoIterator<Item = (Revision, C)>> Unpublished<'a, C, E> {
-    fn new(publisher: &'a mut Publisher, entries: E) -> Self {
-        let entries = Some(entries);
-        Self { publisher, entries }
-    }
-
-    /// Takes the entries. The caller must publish them at once, because the drop no longer notes them.
-    fn take(&mut self) -> (&mut Publisher, E) {
-        let entries = self.entries.take().expect("they are taken once");
-        (self.publisher, entries)
-    }
-}
-
-impl<C, E: IntoIterator<Item = (Revision, C)>> Drop for Unpublished<'_, C, E> {
-    fn drop(&mut self) {
-        let Some(entries) = self.entries.take() else {
+        let Some(input) = self.input.take() else {
             return;
         };
-        let note = || {
-            // Dropping the changes may panic, so note the revision first.
-            for (revision, _changes) in entries {
-                self.publisher.sender.note_committed([revision]);
-            }
-        };
-        // The iterator may run the store's code. A second panic during unwinding would abort the process.
+        let cancel = || (self.cancel)(self.publisher, input);
+        // An iterator of entries may run the store's code. A second panic during unwinding would abort the process.
         if thread::panicking() {
-            catch_panic(note);
+            catch_panic(cancel);
         } else {
-            note();
+            cancel();
+        }
+    }
+}
+
+fn report_unnumbered(publisher: &mut Publisher, (): ()) {
+    publisher.report_unknown_commit();
+}
+
+fn mark_unpublished<C>(
+    publisher: &mut Publisher,
+    entries: impl IntoIterator<Item = (Revision, C)>,
+) {
+    // Dropping the changes may panic, so each revision is marked first.
+    for (revision, _changes) in entries {
+        if publisher.stopped().is_none() {
+            publisher.sequencer.mark_unpublished(revision, true);
         }
     }
 }

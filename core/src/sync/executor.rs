@@ -80,7 +80,7 @@ mod imp {
     use tokio::task;
 
     use super::FEW_WAITERS;
-    use crate::sync::unwind::catch_panic;
+    use crate::sync::catch_panic;
 
     thread_local! {
         static PROBE: Cell<Weak<Probe>> = const { Cell::new(Weak::new()) };

@@ -8,7 +8,7 @@ pub(crate) const MISSED: &str = "kvwatch_core::missed";
 /// caught: the caller may still have to wake a watcher or report a lag, or may be unwinding already.
 macro_rules! emit {
     ($level:ident, $($event:tt)+) => {{
-        $crate::sync::unwind::catch_panic(|| tracing::$level!($($event)+));
+        $crate::sync::catch_panic(|| tracing::$level!($($event)+));
     }};
 }
 

@@ -1,4 +1,4 @@
-//! A stream of whole transactions.
+//! Watchers as streams, of events or of whole transactions.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -56,12 +56,51 @@ impl Stream for BatchStream {
         if let Poll::Ready(Ok(events)) = &polled {
             watcher.count_received(events.len());
         }
-        polled.map(|received| item(received, &mut watcher.receiver.terminated))
+        polled.map(|received| item(received, &mut watcher.terminated))
     }
 }
 
 impl FusedStream for BatchStream {
     fn is_terminated(&self) -> bool {
         self.watcher.is_terminated()
+    }
+}
+
+/// Yields the results of [`recv_async`](Watcher::recv_async). A lag is an `Err` item, after which the
+/// stream continues. An abnormal end is one `Err` item. After that item, a shutdown or a close, the
+/// stream returns `None` forever.
+///
+/// Cancel safe: an event leaves the watcher in the poll that returns it.
+///
+/// ```
+/// use futures::StreamExt;
+/// # use kvwatch_core::{Builder, Change};
+/// # futures::executor::block_on(async {
+/// # let (mut publisher, hub) = Builder::new().spawn()?;
+/// let mut watcher = hub.watch("a")?;
+/// publisher.publish(Change::put("a", "1"))?;
+/// drop(publisher);
+/// while let Some(event) = watcher.next().await {
+///     println!("{:?}", event?.value());
+/// }
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// # }).unwrap();
+/// ```
+impl Stream for Watcher {
+    type Item = Result<Event, RecvError>;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let this = self.get_mut();
+        if this.terminated {
+            return Poll::Ready(None);
+        }
+        this.poll_next_event(cx)
+            .map(|received| item(received, &mut this.terminated))
+    }
+}
+
+impl FusedStream for Watcher {
+    fn is_terminated(&self) -> bool {
+        self.terminated
     }
 }

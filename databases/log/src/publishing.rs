@@ -71,7 +71,7 @@ impl Publishing {
         needs_values: bool,
     ) -> Self {
         // The records name their own gaps, and the numbers that a stored record skips were empty.
-        let is_sparse = publisher.make_sparse();
+        let is_sparse = publisher.declare_sparse_store_revisions();
         Self {
             publisher: Some(publisher),
             needs_values,

@@ -64,7 +64,7 @@ impl Store {
         let handled = Arc::new(AtomicUsize::new(0));
         for _ in 0..tasks {
             let mut watcher = self.hub.watch("k").unwrap();
-            let queue = Arc::clone(&watcher.receiver.handle.queue);
+            let queue = Arc::clone(&watcher.closer.queue);
             let handled = Arc::clone(&handled);
             task::spawn(async move {
                 watcher.recv_async().await.unwrap();

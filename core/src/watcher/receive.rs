@@ -1,91 +1,31 @@
-//! The receiving side of a watcher: taking runs from the queue, catching up from the history, and waiting.
+//! The path of every receive: taking runs from the queue, catching up from the history, and waiting.
 
 use std::mem;
-use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
+use super::{Closer, Watcher};
+use crate::batch::Batch;
 use crate::change::Revision;
-use crate::engine::Engine;
 use crate::engine::catch_up::{CatchUp, HistoryCursor, Reading};
 use crate::engine::log_reads::{RETRY_PAUSE, ReplayJob, Task};
 use crate::engine::scheduler::blocking::Awaited;
 use crate::engine::scheduler::receiving::{IdleTask, ReceiverState};
-use crate::error::{RecvError, TryRecvError};
+use crate::error::{RecvError, RecvTimeoutError, TryRecvError};
 use crate::event::Event;
-use crate::log::records::Records;
 use crate::log::runs::Runs;
 use crate::options::Writer;
-use crate::registry::queue::{Queue, Taken, Unread};
-use crate::registry::slab::Slot;
+use crate::registry::queue::{Taken, Unread};
 use crate::selector::Selector;
 use crate::sync;
-use crate::sync::wait::{Waiter, Wakes};
+use crate::sync::wait::Waiter;
 
-/// From this many events on, a [proxy](Records::proxy) saves more than its allocation costs.
+/// The most events that a task receives in a row. Then the watcher lets the other tasks run, and so the
+/// timers of a runtime. It is a few microseconds of receiving.
+const EVENTS_IN_A_ROW: u16 = 256;
+
+/// From this many events on, a [proxy](crate::log::records::Records::proxy) saves more than its allocation costs.
 const MIN_PROXIED: usize = 16;
-
-/// Identifies a watcher in the registry, so that any thread can close or drain it.
-#[derive(Clone)]
-pub(crate) struct QueueHandle {
-    pub(crate) engine: Arc<Engine>,
-    pub(crate) queue: Arc<Queue>,
-    pub(crate) slot: Slot,
-}
-
-impl QueueHandle {
-    /// Ends the watcher at once, and removes it from the registry. `dropped` is the revision of the
-    /// first event that the watcher had taken and drops.
-    pub(crate) fn close(&self, dropped: Option<Revision>) {
-        let dispatched = || self.engine.pipeline().revisions.dispatched();
-        let (waiter, runs) = self.queue.close(dispatched, dropped);
-        let removed = self.unregister();
-        drop((runs, removed));
-        self.engine.scheduler.wake_one(waiter);
-    }
-
-    /// Ends the watcher once it has delivered everything that is published by now.
-    pub(crate) fn drain(&self) {
-        self.engine.drain_watcher(self.slot, &self.queue);
-    }
-
-    /// Removes the watcher from the registry. Returns its queue, which must be dropped outside all locks.
-    pub(crate) fn unregister(&self) -> Option<Arc<Queue>> {
-        let mut wakes = Wakes::default();
-        let removed = self
-            .engine
-            .scheduler
-            .unregister(self.slot, self.queue.id, &mut wakes);
-        self.engine.scheduler.wake(&mut wakes);
-        removed
-    }
-}
-
-/// The state and logic behind a `Watcher`.
-///
-/// The fields that each receive reads come first: with very many watchers, each cache line is a miss.
-#[repr(C)]
-pub(crate) struct Receiver {
-    /// Undelivered runs, taken from the queue or read from the history.
-    ready: Runs,
-    /// The proxy of the first ready run, while its events are delivered one by one.
-    proxy: Option<Arc<Records>>,
-    /// The number of events of the first ready run that were delivered.
-    delivered: u32,
-    /// The number of events that a task has received since it last yielded.
-    pub(crate) in_a_row: u16,
-    scheduling: ReceiverState,
-    /// Whether the watcher has ended as a stream.
-    pub(crate) terminated: bool,
-    /// The writer whose changes this watcher skips.
-    pub(crate) not_by: Option<Writer>,
-    pub(crate) handle: QueueHandle,
-    cursor: HistoryCursor,
-    pub(crate) selector: Selector,
-    pub(crate) start: Revision,
-    /// The bookmark stays at or below this revision, because a wrapper has not yet delivered the later events.
-    pub(crate) bookmark_limit: Revision,
-}
 
 /// The outcome of filling `ready`.
 enum Filled {
@@ -101,17 +41,22 @@ enum Filled {
     Waiting,
 }
 
-impl Receiver {
-    pub(crate) fn new(handle: QueueHandle, selector: Selector, start: Revision) -> Self {
+impl Watcher {
+    pub(crate) fn new(
+        closer: Closer,
+        selector: Selector,
+        start: Revision,
+        not_by: Option<Writer>,
+    ) -> Self {
         Self {
-            handle,
+            closer,
             selector,
             start,
             bookmark_limit: Revision::MAX,
             ready: Runs::default(),
             proxy: None,
             delivered: 0,
-            not_by: None,
+            not_by,
             cursor: HistoryCursor::default(),
             scheduling: ReceiverState::default(),
             terminated: false,
@@ -129,7 +74,7 @@ impl Receiver {
         if !self.ready.is_empty() {
             return Ok(Filled::Ready);
         }
-        let QueueHandle { engine, queue, .. } = &self.handle;
+        let Closer { engine, queue, .. } = &self.closer;
         let dispatched = || engine.pipeline().revisions.dispatched();
         let mut may_help = true;
         loop {
@@ -160,11 +105,11 @@ impl Receiver {
     /// Fills `ready` with one step of the history or of the store's log.
     #[inline(never)]
     fn catch_up(&mut self, unread: Unread, task: Option<Task<'_>>) -> Result<Filled, RecvError> {
-        let QueueHandle {
+        let Closer {
             engine,
             queue,
             slot,
-        } = &self.handle;
+        } = &self.closer;
         let reading = Reading {
             engine,
             queue,
@@ -199,7 +144,7 @@ impl Receiver {
     fn leave_out_writer(&mut self) {
         let Some(writer) = &self.not_by else { return };
         let mut runs = mem::take(&mut self.ready);
-        let epoch = self.handle.engine.pipeline().config.epochs.current();
+        let epoch = self.closer.engine.pipeline().config.epochs.current();
         while let Some(run) = runs.pop_front() {
             for others in writer.others(epoch, run.first(), run.last()) {
                 let end = run.count_before(others.end() + 1);
@@ -210,15 +155,15 @@ impl Receiver {
     }
 
     /// Fills `ready` with the next event that was published before this call, if there is one.
-    pub(crate) fn try_fill(&mut self) -> Result<(), TryRecvError> {
+    pub(super) fn try_fill(&mut self) -> Result<(), TryRecvError> {
         if self.fill_dispatched()? {
             return Ok(());
         }
-        let QueueHandle {
+        let Closer {
             engine,
             queue,
             slot,
-        } = &self.handle;
+        } = &self.closer;
         if engine
             .scheduler
             .before_thread_waits(*slot, queue, Duration::ZERO)
@@ -227,10 +172,10 @@ impl Receiver {
             return Ok(());
         }
         // The target is fixed, so a stream of other events cannot prolong this call.
-        let published = self.handle.engine.pipeline().revisions.published();
+        let published = self.closer.engine.pipeline().revisions.published();
         loop {
             // One step at a time: events that are dispatched far ahead have left the cache when they are received.
-            let engine = &self.handle.engine;
+            let engine = &self.closer.engine;
             let may_have_more = engine.scheduler.step_for_try(published);
             // Check even if no step ran, because another thread may have dispatched since the queue was found empty.
             if self.fill_dispatched()? {
@@ -240,14 +185,6 @@ impl Receiver {
                 return Err(TryRecvError::Empty);
             }
         }
-    }
-
-    /// Lets the next poll find every event that [`try_fill`](Self::try_fill) would find.
-    pub(crate) fn dispatch_published(&mut self) {
-        let engine = &self.handle.engine;
-        let published = engine.pipeline().revisions.published();
-        while engine.scheduler.step_for_try(published) {}
-        self.cursor.retry_log_inline();
     }
 
     /// Fills `ready` without waiting for a dispatch. Returns `false` if the watcher has every dispatched event.
@@ -264,11 +201,20 @@ impl Receiver {
 
     /// Waits until `ready` is filled. Returns `false` if the deadline passes first.
     #[inline]
-    pub(crate) fn fill_until(&mut self, deadline: Option<Instant>) -> Result<bool, RecvError> {
+    pub(super) fn fill_until(&mut self, deadline: Option<Instant>) -> Result<bool, RecvError> {
         if !self.ready.is_empty() {
             return Ok(true);
         }
         self.refill_until(deadline)
+    }
+
+    /// Like [`fill_until`](Self::fill_until), with an error for the deadline.
+    pub(super) fn wait(&mut self, deadline: Option<Instant>) -> Result<(), RecvTimeoutError> {
+        if self.fill_until(deadline)? {
+            Ok(())
+        } else {
+            Err(RecvTimeoutError::Timeout)
+        }
     }
 
     fn refill_until(&mut self, deadline: Option<Instant>) -> Result<bool, RecvError> {
@@ -287,11 +233,11 @@ impl Receiver {
                 }
                 Filled::Empty { .. } | Filled::Waiting => {}
             }
-            let QueueHandle {
+            let Closer {
                 engine,
                 queue,
                 slot,
-            } = &self.handle;
+            } = &self.closer;
             if engine.scheduler.before_thread_waits(*slot, queue, left()) {
                 continue;
             }
@@ -343,16 +289,16 @@ impl Receiver {
                 }
                 Ok(Filled::Waiting) => {
                     let task = Waiter::Task(cx.waker().clone());
-                    if self.handle.queue.wait_while_behind(task) {
+                    if self.closer.queue.wait_while_behind(task) {
                         return Poll::Pending;
                     }
                 }
                 Ok(Filled::Empty { registered }) => {
-                    let QueueHandle {
+                    let Closer {
                         engine,
                         queue,
                         slot,
-                    } = &self.handle;
+                    } = &self.closer;
                     match engine
                         .scheduler
                         .before_task_waits(*slot, queue, &mut self.scheduling)
@@ -375,8 +321,8 @@ impl Receiver {
 
     /// Delivers the next event of `ready`, which must be filled.
     #[inline(always)]
-    pub(crate) fn pop(&mut self) -> Event {
-        let with_prev = self.handle.queue.with_prev;
+    pub(super) fn pop(&mut self) -> Event {
+        let with_prev = self.closer.queue.with_prev;
         let run = self.ready.front().expect("filled before");
         let nth = self.delivered as usize;
         debug_assert!(nth < run.len());
@@ -394,65 +340,58 @@ impl Receiver {
         Event::last_of_run(run, with_prev)
     }
 
-    /// Everything in `ready`, and the number of events of its first run that were delivered before.
-    pub(crate) fn pop_all(&mut self) -> (&mut Runs, &mut u32) {
-        // The caller may remove the first run.
+    /// Delivers all of `ready`, which must be filled.
+    pub(crate) fn pop_all(&mut self) -> Batch<'_> {
+        // The batch may remove the first run.
         self.proxy = None;
-        (&mut self.ready, &mut self.delivered)
+        Batch::new(
+            &mut self.ready,
+            &mut self.delivered,
+            self.closer.queue.with_prev,
+        )
     }
 
     /// The revision of the next event of `ready`, if there is one.
-    fn next_ready(&self) -> Option<Revision> {
+    pub(super) fn next_ready(&self) -> Option<Revision> {
         let run = self.ready.front()?;
         Some(run.revision(self.delivered as usize))
     }
 
-    pub(crate) fn progress(&self) -> Revision {
-        if let Some(next) = self.next_ready() {
-            return next - 1;
-        }
-        let QueueHandle { engine, queue, .. } = &self.handle;
-        engine
-            .scheduler
-            .request_dispatch(engine.pipeline().revisions.published());
-        // Read this before the queue, so that every event up to this revision is already queued.
-        let dispatched = engine.pipeline().revisions.dispatched();
-        queue.progress(dispatched).max(self.start - 1)
-    }
-
-    /// The revision after which another watch can resume. After a lag that heals, it stays before the lag until the
-    /// difference is delivered, because the difference applies only to the state before the lag.
-    pub(crate) fn bookmark(&self) -> Revision {
-        let progress = self.progress().min(self.bookmark_limit);
-        match self.cursor.healing() {
-            Some(lagged) if progress <= lagged.last => lagged.first - 1,
-            _ => progress,
-        }
-    }
-
-    /// The number of events that are available without reading the history.
-    pub(crate) fn len(&self) -> usize {
-        self.ready_len() + self.handle.queue.len()
-    }
-
     /// The number of events that the next receive finds without looking into the queue.
-    pub(crate) fn ready_len(&self) -> usize {
+    pub(super) fn ready_len(&self) -> usize {
         self.ready.events() - self.delivered as usize
     }
 
-    /// Whether [`len`](Self::len) is 0.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.ready.is_empty() && self.handle.queue.len() == 0
+    /// Polls for the next event, and lets other tasks run now and then.
+    pub(super) fn poll_next_event(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Event, RecvError>> {
+        if self.gives_way(cx) {
+            return Poll::Pending;
+        }
+        let polled = self.poll_recv(cx);
+        match polled {
+            Poll::Ready(_) => self.count_received(1),
+            Poll::Pending => self.in_a_row = 0,
+        }
+        polled
     }
 
-    /// Ends the watcher at once, and drops its buffered and queued events.
-    pub(crate) fn close(&mut self) {
-        let dropped = self.next_ready();
-        self.ready = Runs::default();
-        self.proxy = None;
-        self.delivered = 0;
-        self.cursor.release();
-        self.handle.close(dropped);
+    pub(super) fn count_received(&mut self, events: usize) {
+        let events = u16::try_from(events).unwrap_or(u16::MAX);
+        self.in_a_row = self.in_a_row.saturating_add(events);
+    }
+
+    /// Whether this task has received so much in a row that others should run first. Then it is woken, to
+    /// poll again after them.
+    pub(super) fn gives_way(&mut self, cx: &Context<'_>) -> bool {
+        let gives_way = self.in_a_row >= EVENTS_IN_A_ROW;
+        if gives_way {
+            self.in_a_row = 0;
+            cx.waker().wake_by_ref();
+        }
+        gives_way
     }
 }
 

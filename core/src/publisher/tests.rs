@@ -1,12 +1,13 @@
-//! A publisher that waits for capacity.
-
+use std::iter;
+use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::task::Waker;
 use std::thread;
 use std::time::Duration;
 
 use super::*;
 use crate::woken::Woken;
-use crate::{Builder, Change};
+use crate::{Builder, Change, RecvError};
 
 /// An executor may queue a woken task on the thread that wakes it, where no other thread takes it.
 #[test]
@@ -56,4 +57,46 @@ fn stream_needs_no_running_dispatcher() {
         let published = publisher.publish_timeout(Change::put("k", "v"), Duration::from_secs(60));
         published.unwrap();
     }
+}
+
+#[test]
+fn entries_of_a_panicking_iterator_become_a_lag() {
+    for is_resync in [false, true] {
+        let (mut publisher, hub) = Builder::new().spawn().unwrap();
+        let mut watcher = hub.watch("k").unwrap();
+        let changes = iter::from_fn(|| -> Option<Change> { panic!("on purpose") });
+        let publish = || match is_resync {
+            true => drop(publisher.resync(1, changes)),
+            false => drop(publisher.publish_transactions([(1, changes)])),
+        };
+        assert!(catch_unwind(AssertUnwindSafe(publish)).is_err());
+        publisher
+            .publish_transactions([(2, [Change::put("k", "v")])])
+            .unwrap();
+        assert!(matches!(watcher.recv(), Err(RecvError::Lagged(lag)) if lag.last == 1));
+    }
+}
+
+/// A store may retry for ever, or keep publishing after the engine has ended.
+#[test]
+fn bounded_refused_revisions_are_noted_once() {
+    let builder = Builder::new().ingress_capacity(1).inline_dispatch(false);
+    let (mut publisher, _hub, dispatcher) = builder.build().unwrap();
+    let try_publish = |publisher: &mut Publisher, revisions: Range<Revision>| {
+        let entries = revisions.map(|revision| (revision, [Change::delete("k")]));
+        publisher
+            .publish_entries(entries, permit::WaitPolicy::Try)
+            .is_ok()
+    };
+    let unpublished = |publisher: &Publisher| publisher.sequencer.unpublished_in(..).count();
+    assert!(try_publish(&mut publisher, 1..2));
+    for _ in 0..100 {
+        assert!(!try_publish(&mut publisher, 2..4));
+        assert_eq!(unpublished(&publisher), 2);
+    }
+    publisher.lost(2).unwrap();
+    assert_eq!(unpublished(&publisher), 1);
+    drop(dispatcher);
+    assert!(!try_publish(&mut publisher, 4..9));
+    assert_eq!(unpublished(&publisher), 1);
 }

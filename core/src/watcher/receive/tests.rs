@@ -10,8 +10,8 @@ fn only_long_runs_count_outside_their_segment() {
         let mut watcher = hub.watch("k").unwrap();
         let changes = (0..events).map(|nth| Change::put("k", vec![nth]));
         publisher.publish_transaction(changes).unwrap();
-        watcher.receiver.try_fill().unwrap();
-        let segment = Arc::downgrade(watcher.receiver.ready.front().unwrap().records());
+        watcher.try_fill().unwrap();
+        let segment = Arc::downgrade(watcher.ready.front().unwrap().records());
         let before = segment.strong_count();
         let held = Vec::from_iter(watcher.try_iter().take(10).map(Result::unwrap));
         assert_eq!(segment.strong_count() - before, added_references);
@@ -39,7 +39,7 @@ fn second_watcher_catches_up_in_few_polls() {
         let options = WatchOptions::new().start_revision(3);
         hub.watch_with(key, options).unwrap()
     });
-    first.receiver.handle.engine.scheduler.dispatch_all();
+    first.closer.engine.scheduler.dispatch_all();
     for revision in 3..=40 {
         assert_eq!(first.try_recv().unwrap().revision(), revision);
     }
@@ -54,7 +54,7 @@ fn second_watcher_catches_up_in_few_polls() {
 fn thread_receives_at_once_what_it_has_published() {
     let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
     let mut watcher = hub.watch("k").unwrap();
-    let engine = Arc::clone(&watcher.receiver.handle.engine);
+    let engine = Arc::clone(&watcher.closer.engine);
     // The publisher leaves events to a dispatcher that never looks for them.
     std::thread::spawn(move || engine.scheduler.adopt_thread())
         .join()
@@ -74,7 +74,7 @@ fn receiver_that_a_stream_does_not_concern_waits_asleep() {
     let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
     let mut quiet = hub.watch("quiet").unwrap();
     let _other = hub.watch("other").unwrap();
-    let engine = Arc::clone(&quiet.receiver.handle.engine);
+    let engine = Arc::clone(&quiet.closer.engine);
     // Where a dispatcher runs, what the publisher cannot dispatch is left to it.
     engine.scheduler.adopt_thread();
     let dispatching = engine.pipeline().dispatch.lock();

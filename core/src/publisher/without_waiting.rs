@@ -1,10 +1,12 @@
-//! Publishing that drops changes instead of waiting.
+//! Publishing that fails, or drops the changes, instead of waiting for capacity.
+
+use std::time::Duration;
 
 use super::Publisher;
+use super::permit::WaitPolicy;
 use crate::change::{Change, Revision};
-use crate::engine::sender::WaitPolicy;
-use crate::error::{Entries, PublishError};
-use crate::lagged::{LagReason, Lagged};
+use crate::error::{Entries, PublishError, PublishErrorKind};
+use crate::lagged::LagReason;
 
 /// The outcome of a lossy publish.
 ///
@@ -34,8 +36,62 @@ impl Lossy {
     }
 }
 
-/// # Dropping changes instead of waiting
+/// # Failing or dropping changes instead of waiting
 impl Publisher {
+    /// Like [`publish`](Self::publish) but never waits for capacity. For a transaction, call
+    /// [`try_reserve`](Self::try_reserve).
+    ///
+    /// **Watchers are not told if this call fails.** If the store has committed the change, publish it again before any
+    /// later change. To give watchers a lag instead, use [`publish_lossy`](Self::publish_lossy).
+    ///
+    /// ```
+    /// # use kvwatch_core::{Builder, Change, PublishErrorKind};
+    /// # let (mut publisher, hub) = Builder::new().spawn()?;
+    /// match publisher.try_publish(Change::put("a", "1")) {
+    ///     Ok(revision) => println!("published at revision {revision}"),
+    ///     Err(error) if matches!(error.kind(), PublishErrorKind::Full { .. }) => {
+    ///         println!("try again later: {:?}", error.into_input());
+    ///     }
+    ///     Err(error) => return Err(error.into()),
+    /// }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`Full`](crate::PublishErrorKind::Full) if the publisher's queue is full, and
+    /// [`Closed`](crate::PublishErrorKind::Closed) and [`Revision`](crate::PublishErrorKind::Revision) as for
+    /// [`publish`](Self::publish). The error returns the change.
+    pub fn try_publish(&mut self, change: Change) -> Result<Revision, PublishError<Change>> {
+        self.publish_one(change, WaitPolicy::Try)
+    }
+
+    /// Like [`publish`](Self::publish) but waits at most `timeout` for capacity. For a transaction, call
+    /// [`reserve_timeout`](Self::reserve_timeout).
+    ///
+    /// **Watchers are not told if this call fails:** see [`try_publish`](Self::try_publish).
+    ///
+    /// ```
+    /// # use kvwatch_core::{Builder, Change};
+    /// # use std::time::Duration;
+    /// # let (mut publisher, hub) = Builder::new().spawn()?;
+    /// let published = publisher.publish_timeout(Change::put("a", "1"), Duration::from_secs(1));
+    /// if let Err(refused) = published {
+    ///     println!("{refused}: {:?} is not published", refused.input());
+    /// }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// The errors of [`publish`](Self::publish), and [`Full`](crate::PublishErrorKind::Full) when the
+    /// timeout expires. `OnDispatcher` is returned immediately.
+    pub fn publish_timeout(
+        &mut self,
+        change: Change,
+        timeout: Duration,
+    ) -> Result<Revision, PublishError<Change>> {
+        self.publish_one(change, WaitPolicy::timeout(timeout))
+    }
+
     /// Publishes a change, or drops it if the publisher's queue is full.
     ///
     /// After a drop, every watcher gets a [`Lagged`](crate::Lagged) for that revision, even a watcher of other keys.
@@ -61,7 +117,7 @@ impl Publisher {
     /// [`Closed`](crate::PublishErrorKind::Closed) if the dispatcher is gone, and
     /// [`Revision`](crate::PublishErrorKind::Revision) after [`MAX_REVISION`](crate::MAX_REVISION).
     pub fn publish_lossy(&mut self, change: Change) -> Result<Lossy, PublishError<Change>> {
-        let published = self.sender.publish_one(change, WaitPolicy::Try);
+        let published = self.publish_one(change, WaitPolicy::Try);
         self.or_drop(published, |_, next| (next, next, 1, 1))
     }
 
@@ -122,17 +178,29 @@ impl Publisher {
     ) -> Result<Lossy, PublishError<T>> {
         let refused = match published {
             Ok(revision) => return Ok(Lossy::Queued(revision)),
-            Err(refused) => refused,
+            Err(refused) if matches!(refused.kind(), PublishErrorKind::Full { .. }) => refused,
+            Err(other) => return Err(other),
         };
         let (first, last, events, transactions) =
-            measure(refused.input(), self.sender.next_assigned());
-        let gap = Lagged {
-            first,
-            last,
-            reason: LagReason::Dropped,
-            heals: false,
-        };
-        let dropped = self.sender.record_gap(refused, gap, events, transactions);
-        dropped.map(Lossy::Dropped)
+            measure(refused.input(), self.sequencer.next_assigned());
+        let counters = &self.engine.pipeline().counters;
+        counters.published_events.add_unshared(events);
+        counters.published_transactions.add_unshared(transactions);
+        counters.dropped_events.add_unshared(events);
+        // Attribute only consecutive revisions, because a skipped revision may belong to another writer.
+        if !self.writers.is_empty() && last - first < transactions as u64 {
+            self.attribute(first..=last);
+        }
+        if self.sequencer.skips_commit(first) {
+            self.send_gap(self.sequencer.last() + 1..=last, LagReason::Dropped);
+        } else if events > 0 {
+            self.send_gap(first..=last, LagReason::Dropped);
+        } else {
+            // Watchers miss nothing, so the revisions need neither a gap nor a message.
+            self.engine.pipeline().revisions.claim(last);
+            self.mark_published(last, 0, 0);
+            self.engine.scheduler.wake_dispatcher();
+        }
+        Ok(Lossy::Dropped(last))
     }
 }
