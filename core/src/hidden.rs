@@ -13,7 +13,7 @@ use crate::error::{PublishErrorKind, RecvError, TryRecvError};
 use crate::hub::Hub;
 use crate::publisher::Publisher;
 use crate::selector::Selector;
-pub use crate::sync::wait::wake_tasks;
+pub use crate::sync::wait::{Listener, WakerList, wake_tasks};
 use crate::sync::wait::{Waiter, Wakes};
 use crate::watcher::{Closer, Watcher};
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use crate::engine::Engine;
-use crate::sync::wait::Waiter;
+use crate::sync::wait::Listener;
 
 /// A future that completes when no watcher is registered. Returned by
 /// [`Hub::unwatched`](crate::Hub::unwatched).
@@ -29,15 +29,13 @@ use crate::sync::wait::Waiter;
 #[derive(Debug)]
 pub struct Unwatched {
     engine: Arc<Engine>,
-    ticket: u64,
+    listener: Listener,
 }
 
 impl Unwatched {
     pub(crate) fn new(engine: Arc<Engine>) -> Self {
-        Self {
-            ticket: engine.pipeline().waiters.ticket(),
-            engine,
-        }
+        let listener = engine.pipeline().registry.read().waiters().listen(0);
+        Self { engine, listener }
     }
 }
 
@@ -45,28 +43,15 @@ impl Future for Unwatched {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        let waiter = Waiter::Task(cx.waker().clone());
-        let mut registry = self.engine.pipeline().registry.write();
-        let old = registry.forget_waiter(self.ticket);
-        let unused = registry.wait_until_empty(self.ticket, waiter);
-        drop(registry);
-        drop(old);
-        match unused {
-            Some(_) => Poll::Ready(()),
-            None => Poll::Pending,
+        let is_unwatched = || self.engine.pipeline().registry.read().counts().total == 0;
+        if !is_unwatched() {
+            self.listener.register(cx.waker());
+            // Races with `Registry::take_waiters_if_empty`, which may have run just before the registration.
+            if !is_unwatched() {
+                return Poll::Pending;
+            }
         }
-    }
-}
-
-impl Drop for Unwatched {
-    fn drop(&mut self) {
-        let old = self
-            .engine
-            .pipeline()
-            .registry
-            .write()
-            .forget_waiter(self.ticket);
-        drop(old);
+        Poll::Ready(())
     }
 }
 
@@ -94,15 +79,8 @@ mod tests {
             assert!(unwatched.poll_unpin(&mut cx).is_pending());
         }
         drop(other);
-        let engine = Arc::clone(&unwatched.engine);
-        let waiting = || {
-            engine
-                .pipeline()
-                .registry
-                .write()
-                .forget_waiter(unwatched.ticket)
-        };
-        assert!(waiting().is_some() && waiting().is_none());
+        let registry = &unwatched.engine.pipeline().registry;
+        assert_eq!(registry.read().waiters().take_all().count(), 1);
         assert!(unwatched.poll_unpin(&mut cx).is_pending());
         drop(one);
         assert!(unwatched.poll_unpin(&mut cx).is_pending());

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use kvwatch_core::Listener;
+
 use super::entry::Raw;
 use super::error::{Health, MirrorEnd, MirrorWaitError};
 use super::shared::{Shared, Wanted};
@@ -246,7 +248,7 @@ impl<T> Mirror<T> {
         Applied {
             shared: Arc::clone(&self.shared),
             wanted,
-            ticket: self.shared.next_ticket(),
+            listener: self.shared.listen(wanted),
         }
     }
 
@@ -322,7 +324,7 @@ impl<T> fmt::Debug for Mirror<T> {
 pub struct Applied<T = Raw> {
     shared: Arc<Shared<T>>,
     wanted: Wanted,
-    ticket: u64,
+    listener: Listener,
 }
 
 impl<T> Applied<T> {
@@ -344,13 +346,7 @@ impl<T> Future for Applied<T> {
     type Output = Result<View<T>, MirrorWaitError>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        self.shared.poll_wait(self.wanted, self.ticket, cx)
-    }
-}
-
-impl<T> Drop for Applied<T> {
-    fn drop(&mut self) {
-        self.shared.cancel_wait(self.wanted, self.ticket);
+        self.shared.poll_wait(self.wanted, &self.listener, cx)
     }
 }
 

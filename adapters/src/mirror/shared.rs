@@ -1,15 +1,16 @@
 //! The state that the handles of a mirror share with its driver.
 //!
 //! One mutex guards it. It is held to clone or swap a view, never while a view is built, dropped
-//! or read. No waker is called or dropped under it.
+//! or read. A reader checks the state under the lock of its list of wakers. The driver changes the state first, and
+//! then takes the wakers, so a reader either sees a change or is woken for it.
 
-use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
 use std::mem;
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 
+use kvwatch_core::{Listener, WakerList};
 use parking_lot::Mutex;
 
 use super::error::{Health, MirrorEnd, MirrorWaitError};
@@ -23,6 +24,10 @@ pub(super) struct Shared<T> {
     pub(super) selector: Selector,
     pub(super) driver: Arc<DriverSignal>,
     state: Mutex<State<T>>,
+    /// The readers that wait for a revision.
+    readers: WakerList,
+    /// The readers that wait for a change. They have no order, because almost every change ends the wait of all.
+    change_readers: WakerList,
 }
 
 struct State<T> {
@@ -39,13 +44,6 @@ struct State<T> {
     failing: Option<(u32, Arc<str>)>,
     /// Set once, by the driver.
     end: Option<MirrorEnd>,
-    /// The readers that wait, by revision and ticket.
-    readers: BTreeMap<(Revision, u64), Waker>,
-    /// The readers that wait for a change, by ticket. There is no order between them: almost every
-    /// change ends the wait of all.
-    change_readers: BTreeMap<u64, Waker>,
-    /// The last ticket that was issued.
-    last_ticket: u64,
 }
 
 /// What a reader waits for.
@@ -75,10 +73,6 @@ impl Wanted {
 }
 
 impl<T> State<T> {
-    fn lowest_wanted(&self) -> Option<Revision> {
-        self.readers.keys().next().map(|key| key.0)
-    }
-
     /// The outcome of a wait. `None` if the reader has to wait.
     fn outcome(&self, wanted: Wanted) -> Option<Result<View<T>, MirrorWaitError>> {
         if let Some(view) = &self.view
@@ -93,14 +87,6 @@ impl<T> State<T> {
                 end,
             })
         })
-    }
-
-    /// Registers a waker in place of the one with the same ticket. Returns that one.
-    fn wait(&mut self, wanted: Wanted, ticket: u64, waker: Waker) -> Option<Waker> {
-        match wanted {
-            Wanted::Revision(revision) => self.readers.insert((revision, ticket), waker),
-            Wanted::ChangeAfter(_) => self.change_readers.insert(ticket, waker),
-        }
     }
 }
 
@@ -119,10 +105,9 @@ impl<T> Shared<T> {
                 is_resyncing: false,
                 failing: None,
                 end: None,
-                readers: BTreeMap::new(),
-                change_readers: BTreeMap::new(),
-                last_ticket: 0,
             }),
+            readers: WakerList::default(),
+            change_readers: WakerList::default(),
         }
     }
 }
@@ -169,49 +154,32 @@ impl<T> Shared<T> {
         }
     }
 
-    /// A ticket for [`poll_wait`](Self::poll_wait). It distinguishes readers that wait for the same
-    /// revision.
-    pub(super) fn next_ticket(&self) -> u64 {
-        let mut state = self.state.lock();
-        state.last_ticket += 1;
-        state.last_ticket
+    pub(super) fn listen(&self, wanted: Wanted) -> Listener {
+        match wanted {
+            Wanted::Revision(revision) => self.readers.listen(revision),
+            Wanted::ChangeAfter(_) => self.change_readers.listen(0),
+        }
     }
 
-    /// Polls for a state. The waker replaces the one that the same ticket registered before.
     pub(super) fn poll_wait(
         &self,
         wanted: Wanted,
-        ticket: u64,
+        listener: &Listener,
         cx: &Context<'_>,
     ) -> Poll<Result<View<T>, MirrorWaitError>> {
-        let waker = cx.waker().clone();
-        let mut state = self.state.lock();
-        if let Some(outcome) = state.outcome(wanted) {
-            drop(state);
-            return Poll::Ready(outcome);
-        }
-        let lowest = state.lowest_wanted();
-        let old = state.wait(wanted, ticket, waker);
-        let is_lowest = state.lowest_wanted() != lowest;
-        drop(state);
-        drop(old);
-        // The driver waits for the lowest revision only, and proceeds to the next by itself. So it
-        // is woken only if this revision is the new lowest.
-        if is_lowest {
+        let mut is_lowest = false;
+        let polled = listener.poll(cx.waker(), |lowest| {
+            if let Wanted::Revision(revision) = wanted {
+                is_lowest = lowest.is_none_or(|lowest| revision < lowest);
+            }
+            self.state.lock().outcome(wanted)
+        });
+        // The driver waits for the lowest revision only, and proceeds to the next by itself. It needs a wake only if
+        // this revision is the new lowest.
+        if polled.is_pending() && is_lowest {
             self.driver.wake();
         }
-        Poll::Pending
-    }
-
-    /// Forgets the wait of this ticket.
-    pub(super) fn cancel_wait(&self, wanted: Wanted, ticket: u64) {
-        let mut state = self.state.lock();
-        let old = match wanted {
-            Wanted::Revision(revision) => state.readers.remove(&(revision, ticket)),
-            Wanted::ChangeAfter(_) => state.change_readers.remove(&ticket),
-        };
-        drop(state);
-        drop(old);
+        polled
     }
 }
 
@@ -222,28 +190,20 @@ impl<T> Shared<T> {
     /// the same step: a reader that waited for the view finds the mirror healthy.
     pub(super) fn set_view(&self, view: View<T>, past: Vec<PastView<T>>) {
         let mut state = self.state.lock();
-        // The readers that wait for a later revision stay.
-        let later = state
-            .readers
-            .split_off(&(view.revision.saturating_add(1), 0));
-        let ready = mem::replace(&mut state.readers, later);
+        let revision = view.revision;
         let has_changed = state
             .view
             .as_ref()
             .is_none_or(|old| old.changed < view.changed);
-        let changed = if has_changed {
-            mem::take(&mut state.change_readers)
-        } else {
-            BTreeMap::new()
-        };
-        state.applied = Some(view.revision);
+        state.applied = Some(revision);
         let old = state.view.replace(view);
         let removed = state.past.add(past);
         let failing = state.failing.take();
         state.is_resyncing = false;
         drop(state);
-        self.hub
-            .wake(ready.into_values().chain(changed.into_values()));
+        let reached = self.readers.take_up_to(revision);
+        let changed = has_changed.then(|| self.change_readers.take_all());
+        self.hub.wake(reached.chain(changed.into_iter().flatten()));
         // Only now, so that no reader waits while a large map is freed.
         drop((old, removed, failing));
     }
@@ -277,11 +237,9 @@ impl<T> Shared<T> {
             let past = mem::replace(&mut state.past, PastViews::new(0));
             (state.view.take(), past)
         });
-        let readers = mem::take(&mut state.readers);
-        let change_readers = mem::take(&mut state.change_readers);
         drop(state);
-        self.hub
-            .wake(readers.into_values().chain(change_readers.into_values()));
+        let readers = self.readers.take_all();
+        self.hub.wake(readers.chain(self.change_readers.take_all()));
         drop(withdrawn);
     }
 
@@ -319,6 +277,6 @@ impl<T> Shared<T> {
 
     /// The lowest revision that a reader waits for.
     pub(super) fn lowest_wanted(&self) -> Option<Revision> {
-        self.state.lock().lowest_wanted()
+        self.readers.lowest()
     }
 }

@@ -42,8 +42,6 @@ pub(super) struct State {
     pub(super) origin: Option<Arc<Shared>>,
     pub(super) is_closed: bool,
     pub(super) close_reason: Option<SourceError>,
-    /// Set to wake the waiters when the age has changed the status.
-    expiry: (),
 }
 
 #[derive(Default)]
@@ -78,7 +76,6 @@ impl Shared {
             origin: None,
             is_closed: false,
             close_reason: None,
-            expiry: (),
         };
         Arc::new(Self {
             state: Observed::new(state),
@@ -142,8 +139,9 @@ impl Shared {
         }
     }
 
+    /// Announces that the age has changed the status.
     fn wake_waiters(&self) {
-        self.state.set(|state| &mut state.expiry, ());
+        self.state.notify();
         self.log_age();
     }
 
