@@ -1,31 +1,60 @@
-//! Running a mirror on a thread or in a task.
+//! The state machine that keeps a mirror up to date.
+//!
+//! | phase | what a step does | next phase |
+//! | --- | --- | --- |
+//! | reading | reads the store | following, if the read fits; reading, if it failed; ended, if closed or if the store is put back to another state |
+//! | following | waits for the watcher or for a request of a reader, and applies the available events | reading, on a lag of events not applied yet, or if decoding panicked; ended, on the end of the watcher or a close |
+//! | ended | returns the end again | ended |
+//!
+//! No event is missed: the watcher is registered before the store is read, and delivers from
+//! `at_least + 1` on, or from an earlier revision. A read at `at_least` or later connects to it.
+//! For an older read the watcher is replaced by one that starts right after the read, or the read
+//! is refused.
+//!
+//! No event is applied twice: events up to the revision of the view are skipped.
+//!
+//! Both rules need the read's place among the events. If the engine assigns the revisions, that place is
+//! unknown, and the read must first [catch up](super::catch_up). It does so at the start of the following phase.
+//!
+//! A lag that heals needs no read, if the view stands right before it: the next transaction brings
+//! the difference. Until that is applied the view keeps its revision, because no state within the
+//! lag is known. A view that was read within the lag is read again.
+//!
+//! Each view is a state of the engine's history. [`Publisher::reset`](crate::Publisher::reset) ends
+//! the engine before the store is put back to another state, so a read is discarded if the engine
+//! has ended for that reason. After a shutdown the store goes on, and so does the read.
 
-use std::fmt;
-use std::future::{Future, poll_fn, ready};
-use std::mem;
-use std::pin::pin;
-use std::sync::{Arc, Weak};
-use std::task::{Poll, Waker};
-use std::thread;
-use std::time::Duration;
+mod run;
 
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker, ready};
+use std::{fmt, mem, thread};
+
+use kvwatch_core::Numbering;
+
+use super::catch_up::CatchUp;
 use super::closer::MirrorCloser;
 use super::decode::{Decode, DecodeWith, Undecoded};
 use super::entry::Raw;
-use super::error::{Health, MirrorError};
+use super::error::{Health, MirrorEnd, MirrorError};
 use super::handle::Mirror;
 use super::options::MirrorOptions;
-use super::signal::DriverSignal;
-use super::snapshot::SnapshotReader;
-use super::step::Step;
-use super::updater::{Phase, Updater};
-use crate::thread_waker::{block_on, block_until, deadline_after, poll_published, race};
-use crate::{Backoff, EndReason, Hub, Selector, WatchError};
+use super::past::PastView;
+use super::shared::Shared;
+use super::snapshot::{Snapshot, SnapshotReader, SnapshotRequest};
+use super::view::View;
+use super::within::WithinCheck;
+use crate::poll_budget::reads_a_step;
+use crate::thread_waker::{block_on, poll_published};
+use crate::{
+    EndReason, Hub, Lagged, MAX_REVISION, Reached, RecvError, Revision, Selector, WatchError,
+    Watcher,
+};
 
 /// The number of steps after which a task yields.
 const STEPS_PER_POLL: usize = 16;
-/// The pauses of `run` between reads of a store that seems to be behind the engine.
-const STORE_BEHIND: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(2));
 
 /// Keeps a [`Mirror`] up to date while it runs: on a thread with [`run`](Self::run), in a task on any
 /// executor with [`run_async`](Self::run_async), or step by step with [`step`](Self::step). You can mix
@@ -93,10 +122,108 @@ const STORE_BEHIND: Backoff = Backoff::new(Duration::from_millis(10), Duration::
 /// queue or the history for the events published during one read.
 #[must_use = "a mirror is only kept up to date while its driver runs"]
 pub struct MirrorDriver<R, T = Raw> {
-    updater: Updater<R, T>,
+    watcher: Watcher,
+    options: MirrorOptions,
+    reader: R,
+    decode: Box<dyn Decode<T>>,
+    shared: Arc<Shared<T>>,
+    /// The state that readers see, and that the next step changes.
+    view: View<T>,
+    /// Whether readers have got a first state.
+    has_state: bool,
+    phase: Phase,
+    /// A read that readers do not see yet.
+    catch_up: Option<CatchUp<T>>,
+    reads: Reads,
+    within: WithinCheck,
+    /// The revision of the transaction that heals the last lag, until it is applied.
+    healing: Option<Revision>,
+    /// The dispatch of the lowest revision that a reader waits for. The watcher does not report
+    /// revisions that its selector does not match.
+    dispatched: Option<(Revision, Reached)>,
     /// The number of steps since the driver last yielded.
     steps: usize,
 }
+
+/// What earlier reads have shown about the store's revisions.
+#[derive(Default)]
+struct Reads {
+    /// The number of the last read, if it was trusted although the hub had not reached it.
+    trusted_ahead: Option<Revision>,
+    /// The highest `at_least` for which an older read has replaced the watcher.
+    rewound_for: Revision,
+    /// The last read was refused because the store seems to be behind.
+    is_behind: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Phase {
+    Reading { at_least: Revision },
+    Following,
+    Ended(EndReason),
+}
+
+/// The result of one step of a [`MirrorDriver`].
+///
+/// ```
+/// # use kvwatch::{Builder, Change, Selector};
+/// # use kvwatch::mirror::{Mirror, Snapshot, SnapshotRequest, Step};
+/// # let (mut publisher, hub) = Builder::new().spawn()?;
+/// # let read = |_: SnapshotRequest| Ok::<_, std::io::Error>(Snapshot::at(0));
+/// # let (mirror, mut driver) = Mirror::watch(&hub, Selector::all(), read)?;
+/// publisher.publish(Change::put("a", "1"))?;
+/// loop {
+///     match driver.step()? {
+///         Step::Applied { revision, .. } => break assert_eq!(revision, 1),
+///         other => println!("{other:?}"),
+///     }
+/// }
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Step {
+    /// The store was read for the first time, and readers see that state.
+    Loaded {
+        /// The revision of the read.
+        revision: Revision,
+    },
+    /// The events of one or more whole revisions were applied together.
+    Applied {
+        /// The number of events.
+        events: usize,
+        /// The revision that readers see now.
+        revision: Revision,
+    },
+    /// Events were missed, and readers keep their current state. The next step reloads from the store. If the lag
+    /// [heals](Lagged::heals), the next step applies the healing transaction instead, unless the mirror has read the
+    /// store at one of the lag's revisions.
+    Lagged(Lagged),
+    /// The mirror reloaded after a lag, and readers see the new state.
+    Resynced {
+        /// The revision of the read.
+        revision: Revision,
+    },
+    /// There was nothing to do. Only [`try_step`](MirrorDriver::try_step) returns this.
+    Idle,
+    /// The publisher was shut down, or the mirror was closed. Every further step returns the same.
+    Ended(EndReason),
+}
+
+impl Step {
+    /// The result of a step of a mirror that ended for this reason: an error if the end is
+    /// abnormal.
+    fn ended<E>(reason: EndReason) -> Result<Self, MirrorError<E>> {
+        if reason.is_normal() {
+            Ok(Self::Ended(reason))
+        } else {
+            Err(MirrorError::Ended(reason))
+        }
+    }
+}
+
+/// The result of a step, or `None` if the work has no news for the caller yet.
+type Outcome<R> = Result<Option<Step>, MirrorError<<R as SnapshotReader>::Error>>;
 
 impl Mirror {
     /// Mirrors the keys that `selector` matches. The watch is registered immediately, and the driver
@@ -198,153 +325,26 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
         reader: R,
         decode: Box<dyn Decode<T>>,
     ) -> Result<(Mirror<T>, Self), WatchError> {
-        let updater = Updater::new(hub, selector, options, reader, decode)?;
-        let driver = Self { updater, steps: 0 };
-        Ok((driver.mirror(), driver))
-    }
-
-    /// Keeps the mirror up to date until it ends, blocking the thread. Returns why it ended:
-    /// [`ShutDown`](EndReason::ShutDown) or [`Closed`](EndReason::Closed).
-    ///
-    /// An async reader is polled on this thread, outside of any runtime.
-    ///
-    /// ```
-    /// # use kvwatch::{Builder, EndReason, Selector};
-    /// # use kvwatch::mirror::{Mirror, Snapshot, SnapshotRequest};
-    /// # let (mut publisher, hub) = Builder::new().spawn()?;
-    /// # let read = |_: SnapshotRequest| Ok::<_, std::io::Error>(Snapshot::at(0));
-    /// # let (mirror, mut driver) = Mirror::watch(&hub, Selector::all(), read)?;
-    /// let driving = std::thread::spawn(move || driver.run());
-    /// drop(publisher);
-    /// assert_eq!(driving.join().unwrap()?, EndReason::ShutDown);
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    ///
-    /// # Errors
-    /// [`MirrorError::Ended`] if the end is abnormal. After any other error the driver can be run
-    /// again.
-    pub fn run(&mut self) -> Result<EndReason, MirrorError<R::Error>> {
-        self.run_blocking(None)
-    }
-
-    /// The async version of [`run`](Self::run), for any executor. A blocking reader blocks the
-    /// executor's thread.
-    ///
-    /// Cancel safe: no event is lost. A read of the store that was in progress is dropped, and the
-    /// next step starts it again.
-    ///
-    /// ```
-    /// # use kvwatch::{Builder, EndReason, Selector};
-    /// # use kvwatch::mirror::{Mirror, Snapshot, SnapshotRequest};
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let (mut publisher, hub) = Builder::new().spawn()?;
-    /// # let read = |_: SnapshotRequest| Ok::<_, std::io::Error>(Snapshot::at(0));
-    /// # let (mirror, mut driver) = Mirror::watch(&hub, Selector::all(), read)?;
-    /// let driving = tokio::spawn(async move { driver.run_async().await });
-    /// drop(publisher);
-    /// assert_eq!(driving.await??, EndReason::ShutDown);
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    /// As [`run`](Self::run).
-    pub async fn run_async(&mut self) -> Result<EndReason, MirrorError<R::Error>> {
-        let hub = Arc::downgrade(&self.updater.shared().hub);
-        let sleep = |delay| sleep_on_thread(hub.clone(), delay);
-        self.run_sleeping(None, sleep).await
-    }
-
-    /// Like [`run`](Self::run), but retries a failed read of the store after a delay. When the engine
-    /// ends, it retries once more, immediately. [`Mirror::health`] reports the last error, and every
-    /// error is logged with `tracing`.
-    ///
-    /// # Errors
-    /// [`MirrorError::Ended`] if the end is abnormal, or the error of a read that fails after the
-    /// engine has ended.
-    pub fn run_retrying(&mut self, backoff: Backoff) -> Result<EndReason, MirrorError<R::Error>> {
-        self.run_blocking(Some(backoff))
-    }
-
-    /// The async version of [`run_retrying`](Self::run_retrying). Pass your runtime's `sleep` function
-    /// for the delays.
-    ///
-    /// ```
-    /// # use kvwatch::mirror::{Mirror, Snapshot, SnapshotRequest};
-    /// # use kvwatch::{Backoff, Builder, Selector};
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let (publisher, hub) = Builder::new().spawn()?;
-    /// # let read = |_: SnapshotRequest| Ok::<_, std::io::Error>(Snapshot::at(0));
-    /// # drop((hub.clone(), read));
-    /// let (mirror, mut driver) = Mirror::watch(&hub, Selector::all(), read)?;
-    /// # drop(publisher);
-    /// driver.run_retrying_async(Backoff::default(), tokio::time::sleep).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// Cancel safe, like [`run_async`](Self::run_async).
-    ///
-    /// # Errors
-    /// As [`run_retrying`](Self::run_retrying).
-    pub async fn run_retrying_async<S: Future>(
-        &mut self,
-        backoff: Backoff,
-        sleep: impl FnMut(Duration) -> S,
-    ) -> Result<EndReason, MirrorError<R::Error>> {
-        self.run_sleeping(Some(backoff), sleep).await
-    }
-
-    fn run_blocking(
-        &mut self,
-        backoff: Option<Backoff>,
-    ) -> Result<EndReason, MirrorError<R::Error>> {
-        let shared = Arc::clone(self.updater.shared());
-        // The thread has nothing else to do, so the delay may block it.
-        block_on(self.run_sleeping(backoff, |delay| {
-            let mut ended = pin!(shared.ended());
-            block_until(deadline_after(delay), |cx| ended.as_mut().poll(cx));
-            ready(())
-        }))
-    }
-
-    /// Steps until the end, or until an error that is not retried.
-    async fn run_sleeping<S: Future>(
-        &mut self,
-        backoff: Option<Backoff>,
-        mut sleep: impl FnMut(Duration) -> S,
-    ) -> Result<EndReason, MirrorError<R::Error>> {
-        loop {
-            let delay = match self.step_async().await {
-                Ok(Step::Ended(reason)) => return Ok(reason),
-                Ok(_) => continue,
-                Err(error) => self.retry_delay(backoff, &error).ok_or(error)?,
-            };
-            race(self.updater.shared().ended(), sleep(delay)).await;
-        }
-    }
-
-    /// The time until the next read after this failure. `None` if the caller gets the error instead.
-    fn retry_delay(
-        &self,
-        backoff: Option<Backoff>,
-        error: &MirrorError<R::Error>,
-    ) -> Option<Duration> {
-        let shared = self.updater.shared();
-        // Once the engine has ended, a store that fails may be closed.
-        if !error.is_retryable() || shared.hub.end_reason().is_some() {
-            return None;
-        }
-        let backoff = backoff.or(self.updater.is_store_behind().then_some(STORE_BEHIND))?;
-        let failures = match shared.health() {
-            Health::Failing { reads, .. } => reads,
-            _ => 1,
+        let watcher = hub.watch_with(&selector, options.watch_options())?;
+        let at_least = watcher.start_revision() - 1;
+        let shared = Shared::new(hub.clone(), selector, options.past_views);
+        let driver = Self {
+            watcher,
+            options,
+            reader,
+            decode,
+            shared: Arc::new(shared),
+            view: View::empty(0),
+            has_state: false,
+            phase: Phase::Reading { at_least },
+            catch_up: None,
+            reads: Reads::default(),
+            within: WithinCheck::default(),
+            healing: None,
+            dispatched: None,
+            steps: 0,
         };
-        let delay = backoff.delay(failures);
-        tracing::warn!(%error, failures, ?delay, "a mirror could not read its store");
-        Some(delay)
+        Ok((driver.mirror(), driver))
     }
 
     /// Runs one step, blocking the thread: waits until there is something to do, then reads the
@@ -397,13 +397,13 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
     /// As [`run`](Self::run).
     pub fn try_step(&mut self) -> Result<Step, MirrorError<R::Error>> {
         loop {
-            let step = match self.updater.phase {
-                Phase::Reading { at_least } => block_on(self.updater.read_store(at_least))?,
+            let step = match self.phase {
+                Phase::Reading { at_least } => block_on(self.read_store(at_least))?,
                 _ => poll_published(
-                    &mut self.updater,
+                    self,
                     Waker::noop(),
-                    |updater| Some(&mut updater.watcher),
-                    Updater::poll_following,
+                    |driver| Some(&mut driver.watcher),
+                    Self::poll_following,
                 )
                 .unwrap_or(Ok(Some(Step::Idle)))?,
             };
@@ -425,14 +425,22 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
             yield_now().await;
         }
         self.steps += 1;
-        self.updater.step().await
+        loop {
+            let step = match self.phase {
+                Phase::Reading { at_least } => self.read_store(at_least).await?,
+                _ => poll_fn(|cx| self.poll_following(cx)).await?,
+            };
+            if let Some(step) = step {
+                return Ok(step);
+            }
+        }
     }
 }
 
 impl<R, T> MirrorDriver<R, T> {
     /// Returns a handle for readers.
     pub fn mirror(&self) -> Mirror<T> {
-        Mirror::new(Arc::clone(self.updater.shared()))
+        Mirror::new(Arc::clone(&self.shared))
     }
 
     /// Returns a handle that ends the mirror from another thread or task while this driver runs.
@@ -448,8 +456,455 @@ impl<R, T> MirrorDriver<R, T> {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn closer(&self) -> MirrorCloser {
-        MirrorCloser::new(Arc::clone(&self.updater.shared().driver))
+        MirrorCloser::new(Arc::clone(&self.shared.driver))
     }
+}
+
+// The reading phase, up to the moment at which readers see the result.
+impl<R: SnapshotReader, T> MirrorDriver<R, T> {
+    /// Reads the store, unless the mirror must end before the read does.
+    async fn read_store(&mut self, at_least: Revision) -> Outcome<R> {
+        if self.has_state {
+            self.shared.start_resync();
+        }
+        self.reads.is_behind = false;
+        let mut request = SnapshotRequest::new(self.shared.selector.clone(), at_least);
+        request.has_state = self.has_state;
+        let before = self.shared.hub.revision();
+        let read = {
+            let mut interrupted = pin!(self.shared.interrupted());
+            match poll_fn(|cx| Poll::Ready(interrupted.as_mut().poll(cx))).await {
+                Poll::Ready(reason) => Err(reason),
+                Poll::Pending => {
+                    let mut reading = pin!(self.reader.read(request));
+                    poll_fn(|cx| {
+                        // Polled first, because it may block the thread. The store may be put back to
+                        // another state meanwhile.
+                        let read = reading.as_mut().poll(cx);
+                        match interrupted.as_mut().poll(cx) {
+                            Poll::Ready(reason) => Poll::Ready(Err(reason)),
+                            Poll::Pending => read.map(Ok),
+                        }
+                    })
+                    .await
+                }
+            }
+        };
+        let read = match read {
+            Ok(read) => read,
+            Err(reason) => return self.end(reason).map(Some),
+        };
+        read.map_err(MirrorError::Read)
+            .and_then(|snapshot| self.install(snapshot, at_least, before))
+            .inspect_err(|error| self.shared.read_failed(error.to_string()))
+    }
+
+    /// Accepts a snapshot, if it is not older than the view and connects to a watcher. `before` is the hub's revision
+    /// before the read.
+    fn install(&mut self, snapshot: Snapshot, at_least: Revision, before: Revision) -> Outcome<R> {
+        let hub = &self.shared.hub;
+        let after = hub.begun_revision();
+        if (self.catch_up.as_ref()).is_some_and(|first| first.revision() < after) {
+            // The commit that the first read needed has begun. This read could need yet another one.
+            self.phase = Phase::Following;
+            return Ok(None);
+        }
+        let number = snapshot.revision();
+        if number > MAX_REVISION {
+            return Err(MirrorError::Revision { revision: number });
+        }
+        let read = snapshot.into_view();
+        // The read has every commit up to `revision`, and may have those up to `claimed`.
+        let (revision, claimed) = match hub.numbering() {
+            Numbering::Store => (number, number),
+            // The first publish will show whether the number is right: see `check_numbering`.
+            Numbering::Unknown => (number.min(before), number),
+            // A mirror without a store starts from the state before the first publish.
+            _ if number == 0 && read.is_empty() => (0, 0),
+            // The store counts differently, or not at all. The read is current, and may have every commit that has
+            // begun. Applying the events from a lower number on does no harm.
+            _ => (number.min(before).max(at_least), number.max(after)),
+        };
+        self.connect(revision, at_least)?;
+        self.reads.trusted_ahead = (revision > before).then_some(revision);
+        self.catch_up = None;
+
+        let mut read = read.into_matching(&self.shared.selector);
+        if self.has_state {
+            read = self.view.keep_missing(read);
+        }
+        if (revision, claimed) != (number, number) {
+            read.revision = revision;
+            read.changed = revision;
+            read.claimed = claimed;
+        }
+        // If this panics, the next step reads the store again.
+        let read = self.decode.read(read);
+        self.phase = Phase::Following;
+        if revision < claimed.min(after) {
+            self.catch_up = Some(CatchUp::new(read, before, after));
+            return Ok(None);
+        }
+        Ok(Some(self.show_read(read)))
+    }
+
+    /// Ensures that the watcher delivers every event after a read at `revision`.
+    fn connect(
+        &mut self,
+        revision: Revision,
+        at_least: Revision,
+    ) -> Result<(), MirrorError<R::Error>> {
+        // 0 before the first read.
+        let applied = self.view.revision;
+        if revision < applied {
+            return Err(MirrorError::WentBack { revision, applied });
+        }
+        if revision >= at_least {
+            return Ok(());
+        }
+        if at_least <= self.reads.rewound_for {
+            // The last new watcher has run into this lag, and so would the next one.
+            self.reads.is_behind = true;
+            return Err(MirrorError::Stale {
+                revision,
+                at_least,
+                oldest: Some(at_least + 1),
+            });
+        }
+        self.watcher = self.watch_after(revision, at_least)?;
+        self.reads.rewound_for = at_least;
+        Ok(())
+    }
+
+    /// Registers a watcher that starts right after a read that is older than the current watcher.
+    fn watch_after(
+        &self,
+        revision: Revision,
+        at_least: Revision,
+    ) -> Result<Watcher, MirrorError<R::Error>> {
+        let options = self.options.watch_options().start_revision(revision + 1);
+        let stale = |oldest| MirrorError::Stale {
+            revision,
+            at_least,
+            oldest,
+        };
+        match self.shared.hub.watch_with(&self.shared.selector, options) {
+            Ok(watcher) => Ok(watcher),
+            Err(WatchError::Compacted { oldest, .. }) => Err(stale(Some(oldest))),
+            Err(WatchError::Closed(_)) => Err(stale(None)),
+            Err(refused) => Err(MirrorError::Watch(refused)),
+        }
+    }
+
+    /// Shows the result of a read to readers.
+    fn show_read(&mut self, view: View<T>) -> Step {
+        let revision = view.revision;
+        self.healing = None;
+        let old = mem::replace(&mut self.view, view);
+        if !mem::replace(&mut self.has_state, true) {
+            // Before the first read nothing was known.
+            self.show(Vec::new());
+            return Step::Loaded { revision };
+        }
+        let upto = old.revision;
+        self.show(vec![PastView { view: old, upto }]);
+        Step::Resynced { revision }
+    }
+
+    /// Applies what the watcher reports to a read that readers do not see yet, and shows it once it has caught up.
+    fn poll_catch_up(
+        &mut self,
+        mut catch_up: CatchUp<T>,
+        polled: Poll<Result<(), RecvError>>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Outcome<R>> {
+        let target = catch_up.target(self.shared.hub.begun_revision());
+        match polled {
+            Poll::Ready(Ok(())) => {
+                if let Ok(batch) = self.watcher.try_recv_batch() {
+                    // If decoding panics, the batch is lost, and the next step reads the store again.
+                    let at_least = batch.last_revision();
+                    self.phase = Phase::Reading { at_least };
+                    catch_up.apply(&batch, &mut *self.decode);
+                    self.phase = Phase::Following;
+                }
+            }
+            Poll::Ready(Err(RecvError::Lagged(lagged))) => {
+                let at_least = lagged.last + u64::from(lagged.heals);
+                if !catch_up.skip_lag(at_least) {
+                    // A store that outruns every read must still give readers a newer state each time.
+                    self.phase = Phase::Reading { at_least };
+                    return Poll::Ready(Ok(Some(self.show_read(catch_up.into_read()))));
+                }
+            }
+            Poll::Ready(Err(RecvError::Closed(reason))) => {
+                catch_up.advance(self.watcher.progress());
+                if catch_up.revision() < target {
+                    return Poll::Ready(self.end(reason).map(Some));
+                }
+            }
+            Poll::Pending => {
+                // The last revisions may not match the selector.
+                let _ = self.poll_reached(target, cx);
+                catch_up.advance(self.watcher.progress());
+            }
+        }
+        if catch_up.revision() < target {
+            self.catch_up = Some(catch_up);
+            return polled.map(|_| Ok(None));
+        }
+        if catch_up.is_whole(self.shared.hub.numbering()) {
+            return Poll::Ready(Ok(Some(self.show_read(catch_up.into_view()))));
+        }
+        let at_least = catch_up.revision();
+        self.phase = Phase::Reading { at_least };
+        self.catch_up = Some(catch_up);
+        Poll::Ready(Ok(None))
+    }
+
+    /// Judges the number of the last read again, because later publishes show who chooses the revisions.
+    fn check_numbering(&mut self) {
+        let hub = &self.shared.hub;
+        if self.view.claimed > self.view.revision && hub.numbering() == Numbering::Store {
+            // The store was read before its first publish, and its number was right.
+            self.view.revision = self.view.claimed;
+            self.view.changed = self.view.claimed;
+            self.reads.trusted_ahead = Some(self.view.claimed);
+            self.show(Vec::new());
+        } else if self.reads.trusted_ahead == Some(self.view.revision)
+            && hub.numbering() > Numbering::Store
+        {
+            // The store has stopped passing its revisions, so the view may lack events that it would skip.
+            let at_least = hub.revision();
+            self.phase = Phase::Reading { at_least };
+        }
+    }
+}
+
+// The following phase, and the end.
+impl<R: SnapshotReader, T> MirrorDriver<R, T> {
+    /// Shows the view to readers, with the states before it that were not shown.
+    fn show(&mut self, mut past: Vec<PastView<T>>) {
+        // A hub that follows a remote store changes its epoch when that store restarts.
+        self.view.epoch = self.shared.hub.epoch();
+        for past in &mut past {
+            past.view.epoch = self.view.epoch;
+        }
+        self.shared.set_view(self.view.clone(), past);
+    }
+
+    /// One step of the phases following and ended. Returns `None` if the store must be read first.
+    fn poll_following(&mut self, cx: &mut Context<'_>) -> Poll<Outcome<R>> {
+        loop {
+            match self.phase {
+                Phase::Ended(reason) => return Poll::Ready(Step::ended(reason).map(Some)),
+                Phase::Reading { .. } => return Poll::Ready(Ok(None)),
+                Phase::Following => {}
+            }
+            if self.shared.driver.register(cx.waker()) {
+                return Poll::Ready(self.end(EndReason::Closed).map(Some));
+            }
+            let polled = self.watcher.poll_ready(cx);
+            let step = match self.catch_up.take() {
+                Some(catch_up) => ready!(self.poll_catch_up(catch_up, polled, cx))?,
+                None => ready!(self.receive(polled, cx))?,
+            };
+            if step.is_some() {
+                return Poll::Ready(Ok(step));
+            }
+            if reads_a_step(&self.watcher) {
+                // The store was read for long, and the watcher may stand far behind it.
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+        }
+    }
+
+    /// Handles what the watcher reports. `None` if all of it was applied before.
+    fn receive(
+        &mut self,
+        polled: Poll<Result<(), RecvError>>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Outcome<R>> {
+        let Poll::Ready(polled) = polled else {
+            self.advance_to_progress();
+            self.poll_dispatched(cx);
+            return Poll::Pending;
+        };
+        self.check_numbering();
+        Poll::Ready(match polled {
+            // The events stay in the watcher until the store is read.
+            Ok(()) if matches!(self.phase, Phase::Reading { .. }) => Ok(None),
+            Ok(()) => Ok(self.apply_batch()),
+            Err(RecvError::Lagged(lagged)) => Ok(self.handle_lag(lagged)),
+            Err(RecvError::Closed(reason)) => {
+                self.advance_to_progress();
+                self.end(reason).map(Some)
+            }
+        })
+    }
+
+    fn handle_lag(&mut self, lagged: Lagged) -> Option<Step> {
+        // The lowest revision of a state that needs no event of the lag.
+        let known = lagged.last + u64::from(lagged.heals);
+        if known <= self.view.revision {
+            return None;
+        }
+        if lagged.heals && self.view.newest_commit() < lagged.first {
+            self.healing = Some(known);
+        } else {
+            self.phase = Phase::Reading { at_least: known };
+        }
+        Some(Step::Lagged(lagged))
+    }
+
+    /// Applies the available events, which are whole revisions, and shows them together.
+    fn apply_batch(&mut self) -> Option<Step> {
+        let keeps_past = self.options.past_views > 0;
+        let batch = self.watcher.try_recv_batch().ok()?;
+        let known = self.view.revision;
+        if !keeps_past
+            && batch.last_revision() > known
+            && let Some(shown) = self.decode.undecoded(&self.view)
+            && let Some(view) =
+                stores_own_state(&self.reader, &self.shared.hub, batch.last_revision())
+            && self.within.is_within(&view, shown, &self.shared.selector)
+        {
+            let events = batch.iter().filter(|it| it.revision() > known).count();
+            let revision = view.revision;
+            drop(batch);
+            self.healing = None;
+            self.view = self.decode.read(view);
+            self.show(Vec::new());
+            return Some(Step::Applied { events, revision });
+        }
+        // If decoding panics, the batch is lost, and the next step reads the store again.
+        self.phase = Phase::Reading {
+            at_least: batch.last_revision(),
+        };
+        let mut view = self.view.clone();
+        let mut events = 0;
+        let mut past = Vec::new();
+        for transaction in batch.transactions() {
+            let revision = transaction.revision();
+            if revision <= view.revision {
+                // The snapshot contains it.
+                continue;
+            }
+            let old = keeps_past.then(|| view.clone());
+            let known = view.revision;
+            let mut has_changed = false;
+            for event in transaction.iter() {
+                let is_held = self.decode.insert(event, &mut view.map);
+                has_changed |= is_held || view.map.remove(event.key());
+                events += 1;
+            }
+            // No state within a lag is known.
+            let upto = match self.healing.take() {
+                Some(_) => known,
+                None => revision - 1,
+            };
+            view.revision = revision;
+            if has_changed || upto < revision - 1 {
+                view.changed = revision;
+                past.extend(old.map(|view| PastView { view, upto }));
+            }
+        }
+        drop(batch);
+        self.phase = Phase::Following;
+        if events == 0 {
+            return None;
+        }
+        self.view = view;
+        self.show(past);
+        let revision = self.view.revision;
+        Some(Step::Applied { events, revision })
+    }
+
+    /// Moves the revision of the view to the watcher's progress. The watcher holds no event, so no
+    /// revision up to its progress changes the view.
+    fn advance_to_progress(&mut self) {
+        let progress = self.watcher.progress();
+        if self.healing.is_some_and(|healed| progress < healed) || progress <= self.view.revision {
+            return;
+        }
+        let mut past = Vec::new();
+        if self.healing.take().is_some() {
+            let upto = self.view.revision;
+            if self.options.past_views > 0 {
+                let view = self.view.clone();
+                past.push(PastView { view, upto });
+            }
+            self.view.changed = progress;
+        }
+        self.view.revision = progress;
+        self.show(past);
+    }
+
+    /// Polls the dispatch of the revisions that readers wait for, so that this task is woken for a
+    /// revision that the selector does not match too. The watcher holds no event at this point.
+    fn poll_dispatched(&mut self, cx: &mut Context<'_>) {
+        while let Some(wanted) = self.shared.lowest_wanted() {
+            if self.poll_reached(wanted, cx).is_pending() {
+                return;
+            }
+            self.advance_to_progress();
+            if self.view.revision < wanted {
+                // The watcher has received an event or its end since, and has woken this task.
+                break;
+            }
+        }
+        self.dispatched = None;
+    }
+
+    /// Polls until a revision is dispatched, or the engine has ended.
+    fn poll_reached(&mut self, wanted: Revision, cx: &mut Context<'_>) -> Poll<()> {
+        let (_, dispatched) = match self.dispatched.take() {
+            Some(waiting) if waiting.0 == wanted => self.dispatched.insert(waiting),
+            _ => self
+                .dispatched
+                .insert((wanted, self.shared.hub.wait_for_async(wanted))),
+        };
+        let _ended = ready!(Pin::new(dispatched).poll(cx));
+        self.dispatched = None;
+        Poll::Ready(())
+    }
+
+    fn end(&mut self, reason: EndReason) -> Result<Step, MirrorError<R::Error>> {
+        self.phase = Phase::Ended(reason);
+        self.dispatched = None;
+        self.watcher.close();
+        // After a reset, the view may hold rows that the store has lost.
+        let withdraws = reason == EndReason::SourceReset && !self.options.keeps_view;
+        self.shared.end(MirrorEnd::Watch(reason), withdraws);
+        Step::ended(reason)
+    }
+}
+
+impl<R, T> Drop for MirrorDriver<R, T> {
+    fn drop(&mut self) {
+        // A panic of the reader or the decoder leaves this phase behind.
+        let has_panicked = thread::panicking() && matches!(self.phase, Phase::Reading { .. });
+        let has_failed = has_panicked || matches!(self.shared.health(), Health::Failing { .. });
+        let is_reset = self.shared.hub.end_reason() == Some(EndReason::SourceReset);
+        let withdraws = (has_failed || is_reset) && !self.options.keeps_view;
+        if withdraws && has_failed {
+            tracing::error!(
+                "a mirror has no state, because its driver was dropped after a failed read"
+            );
+        }
+        self.shared.end(MirrorEnd::Dropped, withdraws);
+    }
+}
+
+/// The state that the store keeps in memory, if it is at a published revision of `at_least` or later.
+fn stores_own_state(reader: &impl SnapshotReader, hub: &Hub, at_least: Revision) -> Option<View> {
+    // Read first: a store that counts ahead could otherwise give a state the number of a later publish.
+    let published = hub.revision();
+    let view = reader.in_memory()?.into_view();
+    // The hub must accept the view's bookmark. Once it has ended, the state may belong to another history.
+    let is_published = (at_least..=published).contains(&view.revision);
+    (is_published && hub.end_reason().is_none()).then_some(view)
 }
 
 /// Lets other tasks of the executor run.
@@ -465,30 +920,12 @@ async fn yield_now() {
     .await;
 }
 
-/// A timer for `run_async`, which knows no runtime. If no thread can be started, it completes at once.
-async fn sleep_on_thread(hub: Weak<Hub>, delay: Duration) {
-    let elapsed = Arc::new(DriverSignal::new(hub));
-    let timer = Arc::clone(&elapsed);
-    let sleeping = thread::Builder::new().spawn(move || {
-        thread::sleep(delay);
-        timer.close();
-    });
-    poll_fn(|cx| {
-        if sleeping.is_err() || elapsed.register(cx.waker()) {
-            Poll::Ready(())
-        } else {
-            Poll::Pending
-        }
-    })
-    .await;
-}
-
 impl<R, T> fmt::Debug for MirrorDriver<R, T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("MirrorDriver")
-            .field("watcher", &self.updater.watcher)
-            .field("view", &self.updater.view)
-            .field("phase", &self.updater.phase)
+            .field("watcher", &self.watcher)
+            .field("view", &self.view)
+            .field("phase", &self.phase)
             .finish_non_exhaustive()
     }
 }
