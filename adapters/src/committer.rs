@@ -1,6 +1,5 @@
 //! Commits that await, run in order and published by one task.
 
-mod queue;
 mod task;
 
 use std::fmt;
@@ -17,8 +16,7 @@ use futures_channel::oneshot;
 use kvwatch_core::{
     Change, CommitError, EndReason, Entries, Hub, PublishErrorKind, Publisher, Revision,
 };
-use queue::{CloseOnDrop, Failure, Job, Queue};
-use task::Task;
+use task::{CloseOnDrop, Failure, Job, Queue, Task};
 
 /// Runs the commits of a store one by one, and publishes them. Use it if your commit awaits. It works on any executor.
 ///

@@ -43,19 +43,16 @@
 //! The buffer is part of [`Latest`], not of a future. Dropping a future or a `next()` loses no
 //! event and no lag.
 
-mod event;
-mod keys;
-mod newest;
-
-use std::fmt;
+use std::collections::{BTreeMap, HashMap};
 use std::task::{Context, Poll};
+use std::{fmt, mem};
 
 use crate::poll_budget::EVENTS_PER_POLL;
 use crate::receives::ReceiveState;
-use crate::{Bookmark, Lagged, RecvError, Revision, TryRecvError, Watcher};
-pub use event::LatestEvent;
-pub use keys::ChangedKeys;
-use newest::NewestByKey;
+use crate::{
+    Bookmark, Bytes, Change, EventKind, EventRef, Lagged, PrevValue, RecvError, Revision,
+    TryRecvError, Watcher,
+};
 
 /// The most events that one receive moves from the watcher into the buffer.
 const MAX_EVENTS_PER_RECEIVE: usize = 65_536;
@@ -181,6 +178,29 @@ impl Latest {
         &self.watcher
     }
 
+    /// Delivers only the keys. A key that changes several times before it is received is delivered
+    /// once.
+    ///
+    /// ```
+    /// use kvwatch::{Builder, Change, Selector, WatcherExt};
+    ///
+    /// let (mut publisher, hub) = Builder::new().spawn()?;
+    /// let mut changed = hub.watch(Selector::all())?.latest().keys();
+    /// publisher.publish_transaction([Change::put("a", "1"), Change::delete("b")])?;
+    /// publisher.publish(Change::put("a", "2"))?;
+    /// drop(publisher);
+    /// let keys: Vec<_> = changed.iter().collect::<Result<_, _>>()?;
+    /// assert!(keys.contains(&"a".into()) && keys.contains(&"b".into()));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn keys(mut self) -> ChangedKeys {
+        self.buffer.only_keys = true;
+        ChangedKeys {
+            latest: self,
+            receives: ReceiveState::default(),
+        }
+    }
+
     fn watcher(&mut self) -> Option<&mut Watcher> {
         Some(&mut self.watcher)
     }
@@ -284,5 +304,183 @@ impl fmt::Debug for Latest {
             .field("gathered", &self.buffered_keys())
             .field("pending_error", &self.pending_error)
             .finish_non_exhaustive()
+    }
+}
+
+/// The newest event of a key, delivered by [`Latest`]. It owns its data.
+///
+/// ```
+/// use kvwatch::{Builder, Change, WatcherExt};
+/// use std::time::Duration;
+///
+/// let (mut publisher, hub) = Builder::new().spawn()?;
+/// let mut latest = hub.watch("a")?.latest();
+/// for value in ["1", "2", "3"] {
+///     publisher.publish(Change::put("a", value))?;
+/// }
+/// publisher.flush(Duration::from_secs(5))?;
+///
+/// let event = latest.recv()?;
+/// assert_eq!((event.key(), event.value().unwrap()), (&"a".into(), &"3".into()));
+/// assert_eq!((event.revision(), event.replaced()), (3, 2));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LatestEvent {
+    revision: Revision,
+    change: Change,
+    replaced: u64,
+}
+
+impl LatestEvent {
+    /// The revision of this event's transaction.
+    #[must_use]
+    pub fn revision(&self) -> Revision {
+        self.revision
+    }
+
+    /// Whether this is a put or a delete.
+    #[must_use]
+    pub fn kind(&self) -> EventKind {
+        self.change.kind()
+    }
+
+    /// The key.
+    #[must_use]
+    pub fn key(&self) -> &Bytes {
+        self.change.key()
+    }
+
+    /// The new value; `None` for a delete.
+    #[must_use]
+    pub fn value(&self) -> Option<&Bytes> {
+        self.change.value()
+    }
+
+    /// The value of the key before this event. If older events of the key were replaced, this differs
+    /// from the last value that you received. See [`Event::prev_value`](crate::Event::prev_value).
+    #[must_use]
+    pub fn prev_value(&self) -> &PrevValue {
+        self.change.prev_value()
+    }
+
+    /// How many older events of the key this event replaced before they were received.
+    ///
+    /// ```
+    /// # use kvwatch::{Builder, Change, WatcherExt};
+    /// # use std::time::Duration;
+    /// # let (mut publisher, hub) = Builder::new().spawn()?;
+    /// let mut latest = hub.watch("a")?.latest();
+    /// publisher.publish(Change::put("a", "1"))?;
+    /// publisher.publish(Change::put("a", "2"))?;
+    /// publisher.flush(Duration::from_secs(5))?;
+    /// assert_eq!(latest.recv()?.replaced(), 1);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[must_use]
+    pub fn replaced(&self) -> u64 {
+        self.replaced
+    }
+
+    /// Returns the change, without its revision.
+    ///
+    /// ```
+    /// # use kvwatch::{Builder, Change, WatcherExt};
+    /// # let (mut publisher, hub) = Builder::new().spawn()?;
+    /// let mut latest = hub.watch("a")?.latest();
+    /// publisher.publish(Change::put("a", "1"))?;
+    /// assert_eq!(latest.recv()?.into_change(), Change::put("a", "1"));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[must_use]
+    pub fn into_change(self) -> Change {
+        self.change
+    }
+}
+
+/// Delivers the keys that have changed, without their values. Returned by [`Latest::keys`].
+///
+/// Use it if the consumer reads current values elsewhere, like a cache that drops entries or a
+/// controller with a [`WorkQueue`](crate::WorkQueue). In all other respects it behaves like [`Latest`].
+#[derive(Debug)]
+#[must_use = "dropping it unregisters its watcher"]
+pub struct ChangedKeys {
+    latest: Latest,
+    receives: ReceiveState,
+}
+
+impl ChangedKeys {
+    fn watcher(&mut self) -> Option<&mut Watcher> {
+        self.latest.watcher()
+    }
+
+    fn position(&self) -> Bookmark {
+        self.latest.position()
+    }
+
+    fn poll_item(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, RecvError>> {
+        let polled = self.latest.poll_item(cx);
+        polled.map_ok(|event| event.key().clone())
+    }
+
+    /// Borrows the watcher, for example for its bookmark, its ID or a [`Closer`](crate::Closer).
+    pub fn get_ref(&self) -> &Watcher {
+        self.latest.get_ref()
+    }
+}
+
+crate::impl_receives!(ChangedKeys, Bytes);
+
+/// The newest event of each key, in the order in which these events arrived.
+///
+/// Each event gets a number when it arrives. A newer event of a key takes a new number and
+/// removes the older event, so iteration by number never goes back in revision.
+#[derive(Debug, Default)]
+struct NewestByKey {
+    by_number: BTreeMap<u64, LatestEvent>,
+    numbers: HashMap<Bytes, u64>,
+    next_number: u64,
+    /// Whether events are kept without their values.
+    only_keys: bool,
+}
+
+impl NewestByKey {
+    fn insert(&mut self, event: EventRef<'_>) {
+        let number = self.next_number;
+        self.next_number += 1;
+        let old = match self.numbers.get_mut::<[u8]>(event.key()) {
+            Some(old) => self.by_number.remove(&mem::replace(old, number)),
+            None => {
+                self.numbers.insert(event.key_bytes(), number);
+                None
+            }
+        };
+        let event = LatestEvent {
+            revision: event.revision(),
+            change: match self.only_keys {
+                true => Change::delete(event.key_bytes()),
+                false => event.to_change(),
+            },
+            replaced: old.map_or(0, |old| old.replaced + 1),
+        };
+        self.by_number.insert(number, event);
+    }
+
+    /// Removes the event that arrived first.
+    fn pop_first(&mut self) -> Option<LatestEvent> {
+        let (_, event) = self.by_number.pop_first()?;
+        self.numbers.remove(event.key());
+        Some(event)
+    }
+
+    /// The revision of the event that arrived first, which is the lowest.
+    fn first_revision(&self) -> Option<Revision> {
+        let (_, event) = self.by_number.first_key_value()?;
+        Some(event.revision)
+    }
+
+    /// How many keys have an event.
+    fn len(&self) -> usize {
+        self.by_number.len()
     }
 }

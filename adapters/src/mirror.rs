@@ -94,34 +94,28 @@
 //! ([`Mirror::wait_for`]), or together with the next matching event.
 
 mod catch_up;
-mod closer;
 mod decode;
-mod difference;
 mod driver;
-mod entry;
 mod error;
 mod handle;
+mod in_memory;
 mod map;
 mod options;
 mod pack;
-mod past;
-mod shared;
 mod signal;
 mod snapshot;
 mod state_watcher;
 mod tree;
 mod view;
-mod within;
 
-pub use closer::MirrorCloser;
-pub use difference::Difference;
 pub use driver::{MirrorDriver, Step};
-pub use entry::{Entry, Raw};
 pub use error::{Health, MirrorEnd, MirrorError, MirrorWaitError, WatchStateError};
 pub use handle::{Applied, Mirror};
+pub use map::{Entry, Raw};
 pub use options::MirrorOptions;
 #[doc(hidden)]
 pub use pack::pack;
+pub use signal::MirrorCloser;
 pub use snapshot::{ReadAsync, Snapshot, SnapshotReader, SnapshotRequest, read_async};
 pub use state_watcher::{StateEvent, StateWatcher};
-pub use view::{View, ViewIter};
+pub use view::{Difference, View, ViewIter};

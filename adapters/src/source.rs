@@ -58,11 +58,7 @@
 mod freshness;
 mod handle;
 mod mirror;
-mod observed;
-mod origin;
-mod probes;
 mod reader;
-mod retries;
 mod shared;
 mod sink;
 mod state_watcher;
@@ -70,10 +66,9 @@ mod status;
 #[cfg(test)]
 mod tests;
 
-pub use freshness::Freshness;
+pub use freshness::{Freshness, Probes};
 pub use handle::Source;
 pub use mirror::{SourceMirror, SourceMirrorDriver};
-pub use probes::Probes;
 pub use reader::SourceReader;
 pub use sink::{Sink, Update};
 pub use state_watcher::SourceStateWatcher;

@@ -36,10 +36,10 @@
 //! thread from [`Builder::spawn`](crate::Builder::spawn) is still dispatching. In such a test, run the
 //! dispatcher as a task with [`Dispatcher::run_async`](crate::Dispatcher::run_async).
 
-mod budget;
 mod replay;
 mod turn;
 
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
@@ -48,7 +48,6 @@ use std::time::Duration;
 use ::tokio::{task, time};
 use futures_core::stream::{FusedStream, Stream};
 
-use self::budget::in_budget;
 use crate::timed::timed;
 use crate::{Batch, Event, Hub, RecvError, RecvTimeoutError, Revision, WaitError, Watcher};
 #[doc(hidden)]
@@ -75,4 +74,37 @@ timed! {
     /// # }
     /// ```
     in_budget, time::timeout, task::yield_now
+}
+
+/// So many futures without a budget are woken as tokio does it: after its driver has run. The next ones are
+/// woken at once. By that `select_all` notices that the rest will not be ready either, and returns. Otherwise
+/// it would poll each of its thousands of streams in vain, every time that the budget is used up.
+const WOKEN_LATER: u32 = 16;
+
+thread_local! {
+    /// The futures in a row that found no budget.
+    static REFUSED: Cell<u32> = const { Cell::new(0) };
+}
+
+/// Runs a future whose last poll takes one unit of the task's budget. If that is used up, the future is not
+/// polled, and the task is woken again after the other tasks have run.
+async fn in_budget<T>(future: impl Future<Output = T>) -> T {
+    let mut future = pin!(future);
+    poll_fn(|cx| {
+        let Poll::Ready(budget) = task::coop::poll_proceed(cx) else {
+            let refused = REFUSED.get();
+            REFUSED.set(refused.saturating_add(1));
+            if refused >= WOKEN_LATER {
+                cx.waker().wake_by_ref();
+            }
+            return Poll::Pending;
+        };
+        REFUSED.set(0);
+        let polled = future.as_mut().poll(cx);
+        if polled.is_ready() {
+            budget.made_progress();
+        }
+        polled
+    })
+    .await
 }

@@ -1,7 +1,6 @@
 //! Decoding the values of a mirror, once for all readers.
 
-use super::entry::{Entry, Raw};
-use super::map::Map;
+use super::map::{Entry, Map, Raw};
 use super::pack::pack_event;
 use super::view::View;
 use crate::EventRef;

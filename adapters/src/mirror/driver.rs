@@ -35,17 +35,15 @@ use std::{fmt, mem, thread};
 use kvwatch_core::Numbering;
 
 use super::catch_up::CatchUp;
-use super::closer::MirrorCloser;
 use super::decode::{Decode, DecodeWith, Undecoded};
-use super::entry::Raw;
 use super::error::{Health, MirrorEnd, MirrorError};
-use super::handle::Mirror;
+use super::handle::{Mirror, PastView, Shared};
+use super::in_memory::{WithinCheck, stores_own_state};
+use super::map::Raw;
 use super::options::MirrorOptions;
-use super::past::PastView;
-use super::shared::Shared;
+use super::signal::MirrorCloser;
 use super::snapshot::{Snapshot, SnapshotReader, SnapshotRequest};
 use super::view::View;
-use super::within::WithinCheck;
 use crate::poll_budget::reads_a_step;
 use crate::thread_waker::{block_on, poll_published};
 use crate::{
@@ -895,16 +893,6 @@ impl<R, T> Drop for MirrorDriver<R, T> {
         }
         self.shared.end(MirrorEnd::Dropped, withdraws);
     }
-}
-
-/// The state that the store keeps in memory, if it is at a published revision of `at_least` or later.
-fn stores_own_state(reader: &impl SnapshotReader, hub: &Hub, at_least: Revision) -> Option<View> {
-    // Read first: a store that counts ahead could otherwise give a state the number of a later publish.
-    let published = hub.revision();
-    let view = reader.in_memory()?.into_view();
-    // The hub must accept the view's bookmark. Once it has ended, the state may belong to another history.
-    let is_published = (at_least..=published).contains(&view.revision);
-    (is_published && hub.end_reason().is_none()).then_some(view)
 }
 
 /// Lets other tasks of the executor run.

@@ -1,20 +1,26 @@
-//! The handle for readers of a mirror.
+//! The handle for readers of a mirror, and the state that the driver shows to them.
+//!
+//! One mutex guards that state. It is held to clone or swap a view, never while a view is built, dropped
+//! or read. A reader checks the state under the lock of its list of wakers. The driver changes the state first, and
+//! then takes the wakers, so a reader either sees a change or is woken for it.
 
-use std::fmt;
-use std::future::Future;
-use std::pin::Pin;
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
+use std::{fmt, mem};
 
-use kvwatch_core::Listener;
+use kvwatch_core::{Listener, WakerList};
+use parking_lot::Mutex;
 
-use super::entry::Raw;
 use super::error::{Health, MirrorEnd, MirrorWaitError};
-use super::shared::{Shared, Wanted};
+use super::map::Raw;
+use super::signal::DriverSignal;
 use super::view::View;
 use crate::thread_waker::{block_until, deadline_after};
-use crate::{Hub, Revision, Selector};
+use crate::{EndReason, Hub, Revision, Selector};
 
 /// A handle for reading a mirror. It is cheap to clone and usable from any thread.
 ///
@@ -47,7 +53,7 @@ use crate::{Hub, Revision, Selector};
 /// ```
 #[must_use]
 pub struct Mirror<T = Raw> {
-    pub(super) shared: Arc<Shared<T>>,
+    shared: Arc<Shared<T>>,
 }
 
 impl<T> Clone for Mirror<T> {
@@ -63,7 +69,11 @@ impl<T> Mirror<T> {
 
     /// Whether the store has been read. Unlike [`view`](Self::view), this can never free a map.
     pub(crate) fn has_state(&self) -> bool {
-        self.shared.has_view()
+        self.shared.state.lock().view.is_some()
+    }
+
+    pub(super) fn is_withdrawn(&self) -> bool {
+        self.shared.state.lock().is_withdrawn
     }
 
     /// Whether both handles belong to one driver.
@@ -92,7 +102,7 @@ impl<T> Mirror<T> {
     /// ```
     #[must_use]
     pub fn view(&self) -> Option<View<T>> {
-        self.shared.view()
+        self.shared.state.lock().view.clone()
     }
 
     /// Returns the state at a revision. Returns `None` if the mirror has not reached that revision, no
@@ -119,7 +129,12 @@ impl<T> Mirror<T> {
     /// ```
     #[must_use]
     pub fn at(&self, revision: Revision) -> Option<View<T>> {
-        self.shared.view_at(revision)
+        let state = self.shared.state.lock();
+        let current = state.view.as_ref()?;
+        if revision > current.revision {
+            return None;
+        }
+        current.at(revision).or_else(|| state.past.at(revision))
     }
 
     /// Blocks for at most `timeout`, until every event up to `revision` has been applied. Returns a
@@ -245,10 +260,14 @@ impl<T> Mirror<T> {
     }
 
     fn wait(&self, wanted: Wanted) -> Applied<T> {
+        let listener = match wanted {
+            Wanted::Revision(revision) => self.shared.readers.listen(revision),
+            Wanted::ChangeAfter(_) => self.shared.change_readers.listen(0),
+        };
         Applied {
             shared: Arc::clone(&self.shared),
             wanted,
-            listener: self.shared.listen(wanted),
+            listener,
         }
     }
 
@@ -303,7 +322,7 @@ impl<T> Mirror<T> {
     /// ```
     #[must_use]
     pub fn end_reason(&self) -> Option<MirrorEnd> {
-        self.shared.end_reason()
+        self.shared.state.lock().end
     }
 }
 
@@ -327,12 +346,39 @@ pub struct Applied<T = Raw> {
     listener: Listener,
 }
 
+/// What a reader waits for.
+#[derive(Clone, Copy, Debug)]
+enum Wanted {
+    /// A state at this revision or a later one.
+    Revision(Revision),
+    /// A state that has changed after this revision.
+    ChangeAfter(Revision),
+}
+
+impl Wanted {
+    fn is_met_by<T>(self, view: &View<T>) -> bool {
+        match self {
+            Self::Revision(wanted) => view.revision >= wanted,
+            Self::ChangeAfter(revision) => view.changed > revision,
+        }
+    }
+
+    /// The lowest revision at which the wait can end.
+    fn revision(self) -> Revision {
+        match self {
+            Self::Revision(wanted) => wanted,
+            Self::ChangeAfter(revision) => revision.saturating_add(1),
+        }
+    }
+}
+
 impl<T> Applied<T> {
     /// Waits on this thread.
     fn block(mut self, timeout: Duration) -> Result<View<T>, MirrorWaitError> {
         let waited = block_until(deadline_after(timeout), |cx| Pin::new(&mut self).poll(cx));
-        waited.unwrap_or_else(|| match self.shared.view() {
-            // It came at the last moment.
+        let current = || self.shared.state.lock().view.clone();
+        waited.unwrap_or_else(|| match current() {
+            // The view arrived after the last poll.
             Some(view) if self.wanted.is_met_by(&view) => Ok(view),
             view => Err(MirrorWaitError::Timeout {
                 wanted: self.wanted.revision(),
@@ -346,7 +392,19 @@ impl<T> Future for Applied<T> {
     type Output = Result<View<T>, MirrorWaitError>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        self.shared.poll_wait(self.wanted, &self.listener, cx)
+        let mut is_lowest = false;
+        let polled = self.listener.poll(cx.waker(), |lowest| {
+            if let Wanted::Revision(revision) = self.wanted {
+                is_lowest = lowest.is_none_or(|lowest| revision < lowest);
+            }
+            self.shared.state.lock().outcome(self.wanted)
+        });
+        // The driver waits for the lowest revision only, and proceeds to the next by itself. It needs a wake only if
+        // this revision is the new lowest.
+        if polled.is_pending() && is_lowest {
+            self.shared.driver.wake();
+        }
+        polled
     }
 }
 
@@ -355,5 +413,215 @@ impl<T> fmt::Debug for Applied<T> {
         f.debug_struct("Applied")
             .field("wanted", &self.wanted)
             .finish_non_exhaustive()
+    }
+}
+
+/// The state that the handles of a mirror share with its driver.
+pub(super) struct Shared<T> {
+    pub(super) hub: Arc<Hub>,
+    pub(super) selector: Selector,
+    pub(super) driver: Arc<DriverSignal>,
+    state: Mutex<State<T>>,
+    /// The readers that wait for a revision.
+    readers: WakerList,
+    /// The readers that wait for a change. They have no order, because almost every change ends the wait of all.
+    change_readers: WakerList,
+}
+
+struct State<T> {
+    /// The state that readers see. `None` before the first read of the store, and once it is withdrawn.
+    view: Option<View<T>>,
+    /// The revision of the last view, even if that is withdrawn.
+    applied: Option<Revision>,
+    /// The view was withdrawn, or the first read will never succeed.
+    is_withdrawn: bool,
+    past: PastViews<T>,
+    /// The store is read again, because the view lacks events.
+    is_resyncing: bool,
+    /// How many reads of the store have failed in a row, and the last error.
+    failing: Option<(u32, Arc<str>)>,
+    /// Set once, by the driver.
+    end: Option<MirrorEnd>,
+}
+
+impl<T> State<T> {
+    /// The outcome of a wait. `None` if the reader has to wait.
+    fn outcome(&self, wanted: Wanted) -> Option<Result<View<T>, MirrorWaitError>> {
+        if let Some(view) = &self.view
+            && wanted.is_met_by(view)
+        {
+            return Some(Ok(view.clone()));
+        }
+        self.end.map(|end| {
+            Err(MirrorWaitError::Closed {
+                wanted: wanted.revision(),
+                applied: self.applied,
+                end,
+            })
+        })
+    }
+}
+
+impl<T> Shared<T> {
+    pub(super) fn new(hub: Hub, selector: Selector, past_views: usize) -> Self {
+        let hub = Arc::new(hub);
+        Self {
+            driver: Arc::new(DriverSignal::new(Arc::downgrade(&hub))),
+            hub,
+            selector,
+            state: Mutex::new(State {
+                view: None,
+                applied: None,
+                is_withdrawn: false,
+                past: PastViews::new(past_views),
+                is_resyncing: false,
+                failing: None,
+                end: None,
+            }),
+            readers: WakerList::default(),
+            change_readers: WakerList::default(),
+        }
+    }
+
+    pub(super) fn health(&self) -> Health {
+        let state = self.state.lock();
+        match (state.end, &state.failing) {
+            (Some(end), _) => Health::Ended(end),
+            (None, Some((reads, error))) => Health::Failing {
+                reads: *reads,
+                error: Arc::clone(error),
+            },
+            (None, None) if state.view.is_none() => Health::Loading,
+            (None, None) if state.is_resyncing => Health::Resyncing,
+            (None, None) => Health::Following,
+        }
+    }
+
+    /// Shows a new view to readers, with those that were the state before it, and wakes the readers
+    /// that waited for it. There is a new view only when no read is failing, so the failures end in
+    /// the same step: a reader that waited for the view finds the mirror healthy.
+    pub(super) fn set_view(&self, view: View<T>, past: Vec<PastView<T>>) {
+        let mut state = self.state.lock();
+        let revision = view.revision;
+        let has_changed = state
+            .view
+            .as_ref()
+            .is_none_or(|old| old.changed < view.changed);
+        state.applied = Some(revision);
+        let old = state.view.replace(view);
+        let removed = state.past.add(past);
+        let failing = state.failing.take();
+        state.is_resyncing = false;
+        drop(state);
+        let reached = self.readers.take_up_to(revision);
+        let changed = has_changed.then(|| self.change_readers.take_all());
+        self.hub.wake(reached.chain(changed.into_iter().flatten()));
+        // Only now, so that no reader waits while a large map is freed.
+        drop((old, removed, failing));
+    }
+
+    /// Records that the store is read again. The next view ends that.
+    pub(super) fn start_resync(&self) {
+        self.state.lock().is_resyncing = true;
+    }
+
+    /// Records that a read of the store failed.
+    pub(super) fn read_failed(&self, error: String) {
+        let mut state = self.state.lock();
+        let reads = state.failing.as_ref().map_or(0, |(reads, _)| *reads);
+        let old = state
+            .failing
+            .replace((reads.saturating_add(1), error.into()));
+        drop(state);
+        drop(old);
+    }
+
+    /// Records the end, unless one is recorded, and wakes every reader that waits. If `withdraws` is set, readers
+    /// lose all views in the same step.
+    pub(super) fn end(&self, end: MirrorEnd, withdraws: bool) {
+        let mut state = self.state.lock();
+        if state.end.is_some() {
+            return;
+        }
+        state.end = Some(end);
+        state.is_withdrawn = withdraws;
+        let withdrawn = withdraws.then(|| {
+            let past = mem::replace(&mut state.past, PastViews::new(0));
+            (state.view.take(), past)
+        });
+        drop(state);
+        let readers = self.readers.take_all();
+        self.hub.wake(readers.chain(self.change_readers.take_all()));
+        drop(withdrawn);
+    }
+
+    /// Completes with the reason once the mirror was asked to end, or the engine has ended.
+    pub(super) async fn ended(&self) -> EndReason {
+        self.ended_for(|_| true).await
+    }
+
+    /// Completes with the reason once the mirror must end whatever its driver does: it was asked to
+    /// end, or the store is put back to another state. After any other end of the engine the store goes on,
+    /// and can be read.
+    pub(super) async fn interrupted(&self) -> EndReason {
+        self.ended_for(|reason| reason == EndReason::SourceReset)
+            .await
+    }
+
+    /// Completes once the mirror was asked to end, or the engine has ended for a reason that counts.
+    async fn ended_for(&self, counts: impl Fn(EndReason) -> bool) -> EndReason {
+        let mut engine_ended = pin!(self.hub.ended());
+        let mut end = None;
+        poll_fn(|cx| {
+            if self.driver.register(cx.waker()) {
+                return Poll::Ready(EndReason::Closed);
+            }
+            if end.is_none()
+                && let Poll::Ready(reason) = engine_ended.as_mut().poll(cx)
+            {
+                end = Some(reason);
+            }
+            end.filter(|it| counts(*it))
+                .map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
+    }
+
+    /// The lowest revision that a reader waits for.
+    pub(super) fn lowest_wanted(&self) -> Option<Revision> {
+        self.readers.lowest()
+    }
+}
+
+/// A state that readers saw, or could have seen, before the current one.
+pub(super) struct PastView<T> {
+    pub(super) view: View<T>,
+    /// The last revision at which this was the state.
+    pub(super) upto: Revision,
+}
+
+/// The newest past states, in order.
+struct PastViews<T> {
+    limit: usize,
+    views: VecDeque<PastView<T>>,
+}
+
+impl<T> PastViews<T> {
+    fn new(limit: usize) -> Self {
+        let views = VecDeque::new();
+        Self { limit, views }
+    }
+
+    /// Adds states. Returns those that there is no room for, to be dropped without a guard.
+    fn add(&mut self, newer: Vec<PastView<T>>) -> Vec<PastView<T>> {
+        self.views.extend(newer);
+        let over = self.views.len().saturating_sub(self.limit);
+        self.views.drain(..over).collect()
+    }
+
+    /// The state at a revision, if it is one of these.
+    fn at(&self, revision: Revision) -> Option<View<T>> {
+        let index = self.views.partition_point(|past| past.upto < revision);
+        self.views.get(index)?.view.at(revision)
     }
 }

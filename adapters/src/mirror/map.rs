@@ -1,15 +1,79 @@
 //! The entries of a view, by key.
 
 use std::cmp::Ordering;
-use std::iter;
 use std::ops::Bound;
 use std::sync::Arc;
+use std::{fmt, iter};
 
 use bytes::Bytes;
 
-use super::entry::{Entry, Raw};
 use super::tree::{Cursor, KeyRange, Keyed, Tree};
 use crate::Revision;
+
+/// The placeholder for decoded values in the [`View`](super::View) of a mirror that does not decode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Raw(());
+
+/// The value of a key in a [`View`](super::View), with the revision of its last change.
+///
+/// ```
+/// use kvwatch::mirror::Snapshot;
+///
+/// let mut snapshot = Snapshot::at(7);
+/// snapshot.insert_at("app/a", "1", 5);
+/// let view = snapshot.into_view();
+/// let entry = view.entry("app/a").unwrap();
+/// assert_eq!((entry.value(), entry.revision()), (&"1".into(), 5));
+/// ```
+pub struct Entry<T = Raw> {
+    value: Bytes,
+    revision: Revision,
+    decoded: T,
+}
+
+impl Entry {
+    fn raw(value: Bytes, revision: Revision) -> Self {
+        Self::new(value, revision, Raw(()))
+    }
+}
+
+impl<T> Entry<T> {
+    pub(super) fn new(value: Bytes, revision: Revision, decoded: T) -> Self {
+        Self {
+            value,
+            revision,
+            decoded,
+        }
+    }
+
+    /// The raw value.
+    #[must_use]
+    pub fn value(&self) -> &Bytes {
+        &self.value
+    }
+
+    /// The decoded value: see [`Mirror::watch_decoded`](super::Mirror::watch_decoded).
+    #[must_use]
+    pub fn decoded(&self) -> &T {
+        &self.decoded
+    }
+
+    /// The revision of the key's last change. If the snapshot had no per-key revisions and the key has
+    /// not changed since, this is the snapshot's revision.
+    #[must_use]
+    pub fn revision(&self) -> Revision {
+        self.revision
+    }
+}
+
+impl<T> fmt::Debug for Entry<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Entry")
+            .field("value", &self.value)
+            .field("revision", &self.revision)
+            .finish_non_exhaustive()
+    }
+}
 
 pub(super) type Item<'a, T> = (&'a Bytes, &'a Entry<T>);
 

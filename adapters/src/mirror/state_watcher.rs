@@ -103,7 +103,7 @@ impl Mirror {
         selector: impl Into<Selector>,
     ) -> Result<StateWatcher, WatchStateError> {
         let selector = selector.into();
-        let mirrored = &self.shared.selector;
+        let mirrored = self.selector();
         if !mirrored.covers(&selector) {
             return Err(WatchStateError::NotMirrored {
                 wanted: selector,
@@ -111,7 +111,7 @@ impl Mirror {
             });
         }
         Ok(StateWatcher {
-            changes: AfterState::new(self.shared.hub.watch(selector)?),
+            changes: AfterState::new(self.hub().watch(selector)?),
             loading: None,
             mirror: self.clone(),
             receives: ReceiveState::default(),
@@ -138,7 +138,7 @@ impl StateWatcher {
     /// Whether the state was read before the first publish, which has now shown that its number was right.
     fn state_contains(&self, event: &Event) -> bool {
         event.revision() <= self.changes.claimed
-            && self.mirror.shared.hub.numbering() == Numbering::Store
+            && self.mirror.hub().numbering() == Numbering::Store
     }
 
     pub(crate) fn watcher(&mut self) -> Option<&mut Watcher> {
@@ -159,7 +159,7 @@ impl StateWatcher {
                     // The next events could take values back, so the next state replaces them.
                     self.changes.needs_state(view.revision, view.revision + 1);
                 }
-                Ok(if *self.selector() == self.mirror.shared.selector {
+                Ok(if self.selector() == self.mirror.selector() {
                     view
                 } else {
                     view.into_matching(self.selector())
@@ -169,9 +169,7 @@ impl StateWatcher {
                 end: MirrorEnd::Watch(reason),
                 ..
             }) => Err(RecvError::Closed(reason)),
-            Err(_) if self.mirror.shared.is_withdrawn() => {
-                Err(RecvError::Closed(EndReason::Failed))
-            }
+            Err(_) if self.mirror.is_withdrawn() => Err(RecvError::Closed(EndReason::Failed)),
             Err(_) => Err(RecvError::Closed(EndReason::Closed)),
         }
     }

@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 
 use super::freshness::Freshness;
 use super::handle::Source;
-use super::observed::Observed;
 use super::reader::SourceReader;
+use super::shared::Observed;
 use super::status::{SourceError, Status};
 use crate::mirror::{Mirror, MirrorDriver, MirrorError, MirrorOptions, Step, View};
 use crate::thread_waker::{block_on, block_until, deadline_after, race};

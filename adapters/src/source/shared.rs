@@ -3,16 +3,16 @@
 //! The follower reports a status, and consumers see that status unless it is live with an expired proof. Each read
 //! compares the age, so only waiters need the timer. `state` is locked before `age`.
 
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{mem, thread};
 
 use bytes::Bytes;
+use kvwatch_core::{WakerList, wake_tasks};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use super::freshness::Freshness;
-use super::observed::Observed;
-use super::probes::Probes;
+use super::freshness::{Freshness, Probes};
 use super::reader::SourceReader;
 use super::status::{SourceError, Status};
 use crate::{Hub, Revision};
@@ -222,5 +222,58 @@ pub(super) struct Waiter<'a>(&'a Shared);
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         self.0.age.lock().waiters -= 1;
+    }
+}
+
+/// A value whose changes threads and tasks can wait for.
+///
+/// The closures run under a lock, so they must neither run nor drop anything of the user's.
+pub(super) struct Observed<T> {
+    value: Mutex<T>,
+    waiters: WakerList,
+}
+
+impl<T> Observed<T> {
+    pub(super) fn new(value: T) -> Self {
+        Self {
+            value: Mutex::new(value),
+            waiters: WakerList::default(),
+        }
+    }
+
+    pub(super) fn read<R>(&self, read: impl FnOnce(&T) -> R) -> R {
+        read(&self.value.lock())
+    }
+
+    /// Replaces one field, and wakes every waiter.
+    pub(super) fn set<F>(&self, field: impl FnOnce(&mut T) -> &mut F, value: F) {
+        let old = mem::replace(field(&mut self.value.lock()), value);
+        self.notify();
+        drop(old);
+    }
+
+    /// Wakes every waiter, so that it repeats its check.
+    fn notify(&self) {
+        wake_tasks(self.waiters.take_all());
+    }
+
+    /// Waits until `check` returns something.
+    pub(super) async fn wait<R>(&self, check: impl Fn(&T) -> Option<R>) -> R {
+        let listener = self.waiters.listen(0);
+        poll_fn(|cx| listener.poll(cx.waker(), |_| self.read(&check))).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn cancelled_wait_leaves_no_waker() {
+        let observed = Observed::new(None::<u8>);
+        assert_eq!(observed.wait(|it| *it).now_or_never(), None);
+        assert_eq!(observed.waiters.take_all().count(), 0);
     }
 }

@@ -2,7 +2,9 @@
 
 use std::any::Any;
 use std::fmt::{self, Display};
+use std::hash::{BuildHasher as _, RandomState};
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{mem, thread};
 
@@ -10,14 +12,15 @@ use bytes::Bytes;
 
 use super::freshness::Freshness;
 use super::handle::Source;
-use super::observed::Observed;
 use super::reader::SourceReader;
-use super::retries::Retries;
-use super::shared::{LAYER, Shared, State};
+use super::shared::{LAYER, Observed, Shared, State};
 use super::status::{SourceError, Status};
 use crate::mirror::{Snapshot, SnapshotReader, SnapshotRequest};
-use crate::thread_waker::{block_until, deadline_after};
+use crate::thread_waker::{block_until, deadline_after, race};
 use crate::{Backoff, Change, EndReason, Hub, PublishError, PublishErrorKind, Publisher, Revision};
+
+/// A source that stays live for this long starts its backoff anew.
+const STABLE: Duration = Duration::from_secs(1);
 
 /// What a follower has read from its store. Pass it to [`Sink::apply`].
 #[derive(Debug)]
@@ -84,7 +87,7 @@ impl Sink {
         sink
     }
 
-    pub(super) fn without_publisher(hub: Hub) -> Self {
+    fn without_publisher(hub: Hub) -> Self {
         let no_state = |_: SnapshotRequest| Err::<Snapshot, _>("the source has no state to read");
         let shared = Shared::new(hub, SourceReader::new(no_state));
         Self {
@@ -255,7 +258,7 @@ impl Sink {
         self.publisher.as_mut().ok_or(reset)
     }
 
-    pub(super) fn reset(&mut self) {
+    fn reset(&mut self) {
         self.retries.has_reloaded = true;
         let Some(publisher) = self.publisher.take() else {
             return;
@@ -431,7 +434,7 @@ impl Sink {
     }
 
     /// Sets a status that is not live.
-    pub(super) fn show(&mut self, status: Status) {
+    fn show(&mut self, status: Status) {
         self.retries.interrupt();
         if self.state().read(|state| state.status != status) {
             self.set_status(status);
@@ -484,12 +487,132 @@ impl Sink {
         }
     }
 
-    pub(super) fn state(&self) -> &Observed<State> {
+    fn state(&self) -> &Observed<State> {
         &self.source.shared.state
     }
 
     fn set_status(&self, status: Status) {
         self.state().set(|state| &mut state.status, status);
+    }
+}
+
+// A source that opens other sources, one after the other, and shows their hubs.
+impl Sink {
+    /// Starts a source that exposes the hub of another source, its *origin*, and can later switch to a new origin.
+    /// Dropping the sink closes the current origin.
+    ///
+    /// Use it to open a store again, for example with new credentials, while consumers keep one handle. Their
+    /// watchers end when an origin ends. [`hub_after`](Source::hub_after) and mirrors then continue with the next
+    /// origin.
+    ///
+    /// ```
+    /// use kvwatch::source::{Sink, Source};
+    ///
+    /// async fn keep_open(mut sink: Sink, open: impl AsyncFn() -> std::io::Result<Source>) {
+    ///     let closed = sink.closed();
+    ///     let reopening = async {
+    ///         loop {
+    ///             sink.forward().await;
+    ///             match open().await {
+    ///                 Ok(next) => sink.adopt(&next),
+    ///                 Err(error) => tokio::time::sleep(sink.failed(error)).await,
+    ///             }
+    ///         }
+    ///     };
+    ///     // Returning drops the sink, which ends the source with the reason of `close_with`.
+    ///     tokio::select! {
+    ///         biased;
+    ///         () = closed => {}
+    ///         () = reopening => {}
+    ///     }
+    /// }
+    /// # use futures::FutureExt as _;
+    /// # // Closes the source while it forwards, and while it waits for the next origin.
+    /// # for is_opening in [false, true] {
+    /// #     let mut origin = Sink::new(kvwatch::Builder::new().spawn()?.0);
+    /// #     origin.live();
+    /// #     let sink = Sink::from_origin(&origin.source());
+    /// #     let source = sink.source();
+    /// #     if is_opening {
+    /// #         drop(origin);
+    /// #         futures::executor::block_on(source.hub().ended());
+    /// #     }
+    /// #     let mut running = Box::pin(keep_open(sink, std::future::pending));
+    /// #     assert!(running.as_mut().now_or_never().is_none());
+    /// #     source.close_with("revoked");
+    /// #     running.as_mut().now_or_never();
+    /// #     assert_eq!(source.status().to_string(), "ended: revoked");
+    /// # }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn from_origin(origin: &Source) -> Self {
+        let mut sink = Self::without_publisher(origin.hub());
+        sink.adopt(origin);
+        sink
+    }
+
+    /// Switches to a new origin, and takes over its hub, its reader, its freshness, its [`proof`](Source::proof) and
+    /// its status. End the previous origin's hub first.
+    ///
+    /// ```
+    /// # use kvwatch::{Builder, source::Sink};
+    /// # let (first, second) = (Sink::new(Builder::new().spawn()?.0), Sink::new(Builder::new().spawn()?.0));
+    /// let mut sink = Sink::from_origin(&first.source());
+    /// drop(first);
+    /// sink.adopt(&second.source());
+    /// assert_eq!(sink.source().hub().epoch(), second.source().hub().epoch());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn adopt(&mut self, origin: &Source) {
+        self.reset();
+        let shared = Some(Arc::clone(&origin.shared));
+        self.state().set(|state| &mut state.origin, shared);
+        // A mirror that finds the new hub must find its reader.
+        self.state().set(|state| &mut state.reader, origin.reader());
+        self.source().shared.set_hub(origin.hub());
+        self.pass_on(origin);
+    }
+
+    /// Copies the origin's status and freshness to this source, until the origin's hub ends. The source is not live
+    /// afterwards. Without an origin, it returns at once.
+    ///
+    /// It does not return when a consumer closes the source. Wait for [`closed`](Self::closed) at the same time, as
+    /// the example of [`from_origin`](Self::from_origin) does.
+    ///
+    /// Cancel safe. While this future is not polled, the source gets no new proofs of freshness, so its age grows.
+    pub async fn forward(&mut self) {
+        let source = self.source();
+        let Some(origin) = source.origin() else {
+            return;
+        };
+        let hub = source.hub();
+        while hub.end_reason().is_none() {
+            let freshness = origin.freshness();
+            let status = self.pass_on(&origin);
+            let changed = race(
+                origin.status_after_async(&status),
+                origin.freshness_after_async(freshness),
+            );
+            race(hub.ended(), changed).await;
+        }
+        let status = source.status();
+        if status.is_live() || status.is_behind() {
+            self.show(status.stale(SourceError::new("the source is being opened again")));
+        }
+    }
+
+    /// Returns the origin's status. The origin has logged it already.
+    fn pass_on(&mut self, origin: &Source) -> Status {
+        // A follower gives its proof before it reports that it is live.
+        let status = origin.status();
+        self.fresh(origin.freshness());
+        match &status {
+            Status::Live => self.live(),
+            Status::Stale { error, .. } => self.show(self.source().status().stale(error.clone())),
+            Status::Refused { .. } => self.show(status.clone()),
+            Status::Ended { .. } => {}
+        }
+        status
     }
 }
 
@@ -533,5 +656,41 @@ impl Drop for Sink {
 impl fmt::Debug for Sink {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Sink").field(&self.source).finish()
+    }
+}
+
+/// The delay before a follower's next attempt.
+#[derive(Default)]
+struct Retries {
+    backoff: Backoff,
+    /// `None` while the follower does not report that it is live.
+    live_since: Option<Instant>,
+    /// Whether this attempt has skipped changes. The next one may have to repeat its work, so it is no progress.
+    has_reloaded: bool,
+    failures: u32,
+    /// The hub's revision at the last failure.
+    failed_at: Revision,
+}
+
+impl Retries {
+    /// Notes that the source is not live. Returns whether it was.
+    fn interrupt(&mut self) -> bool {
+        let live_since = self.live_since.take();
+        if live_since.is_some_and(|since| since.elapsed() >= STABLE) {
+            self.failures = 0;
+        }
+        live_since.is_some()
+    }
+
+    /// Counts a failure at this revision of the hub, and returns the delay with its jitter.
+    fn fail(&mut self, revision: Revision) -> Duration {
+        let has_advanced = mem::replace(&mut self.failed_at, revision) != revision;
+        let has_reloaded = mem::take(&mut self.has_reloaded);
+        if has_advanced && !has_reloaded {
+            self.failures = 0;
+        }
+        self.failures = self.failures.saturating_add(1);
+        let part = RandomState::new().hash_one(()) as u32 % 33;
+        self.backoff.delay(self.failures) / 64 * (32 + part)
     }
 }

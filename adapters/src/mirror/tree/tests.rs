@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
 use std::ops::{Bound, RangeBounds};
 
-use super::node::{MAX, MIN, Node};
-use super::{Keyed, Tree};
+use super::{Keyed, MAX, MIN, Node, Tree};
 
 type Row = ([u8; 2], u32);
 type Model = BTreeMap<[u8; 2], Row>;

@@ -1,11 +1,27 @@
-//! The check that a store's state in memory has only keys that its mirror selects.
+//! The checks after which a mirror shows the state that its store keeps in memory, instead of applying events.
 
 use bytes::Bytes;
 
+use super::snapshot::SnapshotReader;
 use super::view::View;
-use crate::Selector;
+use crate::{Hub, Revision, Selector};
 
-/// Checks one state after another. The cost follows the changes between them, and not the parts of the selector.
+/// The state that the store keeps in memory, if it is at a published revision of `at_least` or later.
+pub(super) fn stores_own_state(
+    reader: &impl SnapshotReader,
+    hub: &Hub,
+    at_least: Revision,
+) -> Option<View> {
+    // Read first: a store that counts ahead could otherwise give a state the number of a later publish.
+    let published = hub.revision();
+    let view = reader.in_memory()?.into_view();
+    // The hub must accept the view's bookmark. Once it has ended, the state may belong to another history.
+    let is_published = (at_least..=published).contains(&view.revision);
+    (is_published && hub.end_reason().is_none()).then_some(view)
+}
+
+/// Checks that one state after another has only keys that the mirror selects. The cost follows the changes between
+/// the states, and not the parts of the selector.
 #[derive(Default)]
 pub(super) struct WithinCheck {
     /// A key outside the selector that the last state had.
