@@ -16,7 +16,7 @@ use futures_channel::oneshot;
 use kvwatch_core::{
     Change, CommitError, EndReason, Entries, Hub, PublishErrorKind, Publisher, Revision,
 };
-use task::{CloseOnDrop, Failure, Job, Queue, Task};
+use task::{CloseOnDrop, CommitTask, Failure, Job, Queue};
 
 /// Runs the commits of a store one by one, and publishes them. Use it if your commit awaits. It works on any executor.
 ///
@@ -103,7 +103,7 @@ impl<E: Send + 'static> Committer<E> {
             queue: Arc::new(CloseOnDrop(Arc::clone(&queue))),
             hub: publisher.hub(),
         };
-        let task = Task::new(publisher, queue, read_revision, move || sleep(timeout));
+        let task = CommitTask::new(publisher, queue, read_revision, move || sleep(timeout));
         (committer, task.run())
     }
 

@@ -31,7 +31,7 @@
 use std::fmt;
 use std::task::{Context, Poll, ready};
 
-use crate::poll_budget::{EVENTS_PER_POLL, reads_a_step};
+use crate::poll_budget::{EVENTS_PER_POLL, next_poll_reads_history};
 use crate::receives::ReceiveState;
 use crate::{Bookmark, Event, PrevValue, RecvError, Watcher};
 
@@ -122,7 +122,7 @@ impl<T, F: FnMut(&[u8], &[u8]) -> Option<T>> DecodedWatcher<F> {
             if is_reported {
                 return Poll::Ready(Ok(DecodedEvent { event, value }));
             }
-            if reads_a_step(&self.watcher) {
+            if next_poll_reads_history(&self.watcher) {
                 break;
             }
         }

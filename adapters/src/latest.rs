@@ -56,8 +56,8 @@ use crate::{
 
 /// The most events that one receive moves from the watcher into the buffer.
 const MAX_EVENTS_PER_RECEIVE: usize = 65_536;
-/// A step of the history, or of the store's own log, counts as at least as many.
-const EVENTS_PER_STEP: usize = 256;
+/// One read of the history, or of the store's own log, counts as at least this many events.
+const EVENTS_PER_READ: usize = 256;
 
 /// Delivers only the newest event of each key. Returned by
 /// [`WatcherExt::latest`](crate::stream::WatcherExt::latest). The [module](self) describes the order of
@@ -240,10 +240,10 @@ impl Latest {
                             // The watcher waits for the store's log.
                             break;
                         }
-                        // The step had no event. The next one may have newer events of the keys in the
+                        // The read had no event. The next one may have newer events of the keys in the
                         // buffer.
-                        moved += EVENTS_PER_STEP;
-                        self.moved += EVENTS_PER_STEP;
+                        moved += EVENTS_PER_READ;
+                        self.moved += EVENTS_PER_READ;
                         continue;
                     }
                 }
@@ -253,8 +253,8 @@ impl Latest {
             };
             match received {
                 Ok(batch) => {
-                    let step = if is_behind { EVENTS_PER_STEP } else { 0 };
-                    let count = batch.len().max(step);
+                    let minimum = if is_behind { EVENTS_PER_READ } else { 0 };
+                    let count = batch.len().max(minimum);
                     moved += count;
                     self.moved += count;
                     batch.iter().for_each(|event| self.buffer.insert(event));
@@ -457,9 +457,10 @@ impl NewestByKey {
         };
         let event = LatestEvent {
             revision: event.revision(),
-            change: match self.only_keys {
-                true => Change::delete(event.key_bytes()),
-                false => event.to_change(),
+            change: if self.only_keys {
+                Change::delete(event.key_bytes())
+            } else {
+                event.to_change()
             },
             replaced: old.map_or(0, |old| old.replaced + 1),
         };

@@ -169,7 +169,7 @@ impl ProgressWatcher {
                 return Poll::Ready(Ok(self.tell(bookmark)));
             }
             if self.watcher.is_behind() {
-                // The watcher wakes the task when it can read its next step.
+                // The watcher wakes the task when it can continue to catch up.
                 return Poll::Pending;
             }
             // Where a lag heals later, the watcher stands still while others go on.

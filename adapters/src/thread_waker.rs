@@ -68,12 +68,12 @@ impl Wake for ThreadWaker {
 }
 
 /// Records whether a poll has woken itself, and wakes a task with each call, too.
-struct StepWaker {
+struct RecordingWaker {
     task: Waker,
     woken: AtomicBool,
 }
 
-impl Wake for StepWaker {
+impl Wake for RecordingWaker {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
@@ -128,16 +128,16 @@ pub fn block_receiver<R, T>(
 /// Polls without waiting. A poll that wakes itself has more work to do and is repeated. `task` is
 /// the one that waits for the same result: it is woken once there is one.
 pub fn poll_now<T>(task: &Waker, mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> Option<T> {
-    let step = Arc::new(StepWaker {
+    let recorder = Arc::new(RecordingWaker {
         task: task.clone(),
         woken: AtomicBool::new(false),
     });
-    let waker = Waker::from(Arc::clone(&step));
+    let waker = Waker::from(Arc::clone(&recorder));
     let mut cx = Context::from_waker(&waker);
     loop {
         match poll(&mut cx) {
             Poll::Ready(ready) => return Some(ready),
-            Poll::Pending if step.woken.swap(false, SeqCst) => {}
+            Poll::Pending if recorder.woken.swap(false, SeqCst) => {}
             Poll::Pending => return None,
         }
     }

@@ -76,10 +76,10 @@ timed! {
     in_budget, time::timeout, task::yield_now
 }
 
-/// So many futures without a budget are woken as tokio does it: after its driver has run. The next ones are
-/// woken at once. By that `select_all` notices that the rest will not be ready either, and returns. Otherwise
-/// it would poll each of its thousands of streams in vain, every time that the budget is used up.
-const WOKEN_LATER: u32 = 16;
+/// tokio defers the wake of a poll that finds no budget until its driver has run. After this many such polls in a row,
+/// the task is woken at once, so that `select_all` yields. Otherwise it would poll each of its thousands of streams in
+/// vain whenever the budget is used up.
+const DEFERRED_WAKES: u32 = 16;
 
 thread_local! {
     /// The futures in a row that found no budget.
@@ -94,7 +94,7 @@ async fn in_budget<T>(future: impl Future<Output = T>) -> T {
         let Poll::Ready(budget) = task::coop::poll_proceed(cx) else {
             let refused = REFUSED.get();
             REFUSED.set(refused.saturating_add(1));
-            if refused >= WOKEN_LATER {
+            if refused >= DEFERRED_WAKES {
                 cx.waker().wake_by_ref();
             }
             return Poll::Pending;

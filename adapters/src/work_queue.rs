@@ -36,7 +36,7 @@ use crate::Backoff;
 pub struct WorkQueue<K> {
     delay: Duration,
     backoff: Backoff,
-    tasks: HashMap<K, Task>,
+    schedules: HashMap<K, Schedule>,
     /// The keys that wait, by the time at which they are due and in the order in which they were
     /// added.
     waiting: BTreeMap<Due, K>,
@@ -46,7 +46,7 @@ pub struct WorkQueue<K> {
 type Due = (Instant, u64);
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Task {
+struct Schedule {
     /// Its place in `waiting`.
     due: Option<Due>,
     /// Popped, and neither done nor failed. If it is added meanwhile, it waits from then on.
@@ -68,7 +68,7 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
         Self {
             delay: Duration::ZERO,
             backoff: Backoff::default(),
-            tasks: HashMap::new(),
+            schedules: HashMap::new(),
             waiting: BTreeMap::new(),
             last_number: 0,
         }
@@ -180,12 +180,12 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
             return None;
         }
         let key = first.remove();
-        let task = self
-            .tasks
+        let schedule = self
+            .schedules
             .get_mut(&key)
-            .expect("every key that waits has a task");
-        task.due = None;
-        task.is_running = true;
+            .expect("every key that waits has a schedule");
+        schedule.due = None;
+        schedule.is_running = true;
         Some(key)
     }
 
@@ -216,10 +216,10 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
     /// assert!(queue.is_empty());
     /// ```
     pub fn done(&mut self, key: &K) {
-        if let Some(task) = self.finish(key) {
-            task.failures = 0;
-            if task.due.is_none() {
-                self.tasks.remove(key);
+        if let Some(schedule) = self.finish(key) {
+            schedule.failures = 0;
+            if schedule.due.is_none() {
+                self.schedules.remove(key);
             }
         }
     }
@@ -241,9 +241,9 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
     /// Like [`retry`](Self::retry), with an explicit current time. See [`add_at`](Self::add_at).
     pub fn retry_at(&mut self, key: &K, now: Instant) {
         let backoff = self.backoff;
-        if let Some(task) = self.finish(key) {
-            task.failures = task.failures.saturating_add(1);
-            let delay = backoff.delay(task.failures);
+        if let Some(schedule) = self.finish(key) {
+            schedule.failures = schedule.failures.saturating_add(1);
+            let delay = backoff.delay(schedule.failures);
             self.add_after_at(key.clone(), delay, now);
         }
     }
@@ -261,12 +261,12 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
     }
 
     fn schedule(&mut self, key: K, due: Instant) {
-        let task = self.tasks.entry(key.clone()).or_default();
-        if task.is_running {
-            task.next = Some(task.next.map_or(due, |next| next.min(due)));
+        let schedule = self.schedules.entry(key.clone()).or_default();
+        if schedule.is_running {
+            schedule.next = Some(schedule.next.map_or(due, |next| next.min(due)));
             return;
         }
-        if let Some(earlier) = task.due {
+        if let Some(earlier) = schedule.due {
             if earlier.0 <= due {
                 return;
             }
@@ -274,19 +274,22 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
         }
         self.last_number += 1;
         let due = (due, self.last_number);
-        task.due = Some(due);
+        schedule.due = Some(due);
         self.waiting.insert(due, key);
     }
 
     /// Ends the run of a key. If it was added meanwhile, it waits from now on. `None` if it does
     /// not run.
-    fn finish(&mut self, key: &K) -> Option<&mut Task> {
-        let task = self.tasks.get_mut(key).filter(|task| task.is_running)?;
-        task.is_running = false;
-        if let Some(next) = task.next.take() {
+    fn finish(&mut self, key: &K) -> Option<&mut Schedule> {
+        let schedule = self
+            .schedules
+            .get_mut(key)
+            .filter(|schedule| schedule.is_running)?;
+        schedule.is_running = false;
+        if let Some(next) = schedule.next.take() {
             self.schedule(key.clone(), next);
         }
-        self.tasks.get_mut(key)
+        self.schedules.get_mut(key)
     }
 }
 
@@ -325,7 +328,7 @@ mod tests {
             queue.done(&"a");
             queue.done(&"a");
             assert!(
-                queue.tasks.is_empty() && queue.is_empty(),
+                queue.schedules.is_empty() && queue.is_empty(),
                 "nothing is left of it"
             );
         }

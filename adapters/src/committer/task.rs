@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 /// The store has lost commits that the engine has published.
 const ROLLED_BACK: PublishErrorKind = PublishErrorKind::Closed(EndReason::SourceReset);
 
-pub(super) struct Task<E, F, T> {
+pub(super) struct CommitTask<E, F, T> {
     publisher: Publisher,
     queue: ClearOnDrop<E>,
     read_revision: F,
@@ -29,7 +29,7 @@ pub(super) struct Task<E, F, T> {
     is_rolled_back: bool,
 }
 
-impl<E, F, R, T, S> Task<E, F, T>
+impl<E, F, R, T, S> CommitTask<E, F, T>
 where
     F: FnMut() -> R,
     R: Future<Output = Result<Revision, E>>,
@@ -63,7 +63,7 @@ where
                 }
             };
             let queue = &self.queue.0;
-            match before(pause, poll_fn(|cx| queue.poll_pop(cx))).await {
+            match with_timeout(pause, poll_fn(|cx| queue.poll_pop(cx))).await {
                 Some(Some(job)) => self.run_job(job).await,
                 // No caller waits for this read. If it fails, the next one follows.
                 None => _ = self.compare().await,
@@ -95,7 +95,7 @@ where
 
     /// Reads the store's revision, and reports the commits that the engine lacks as lost.
     async fn compare(&mut self) -> Result<(), CommitError<E>> {
-        let stored = before((self.timer)(), (self.read_revision)()).await;
+        let stored = with_timeout((self.timer)(), (self.read_revision)()).await;
         self.is_read_due = stored.is_none();
         let stored = stored
             .ok_or(CommitError::Timeout)?
@@ -130,7 +130,7 @@ where
             return Ok(published);
         }
         self.is_read_due = true;
-        let Some(committed) = before((self.timer)(), commit).await else {
+        let Some(committed) = with_timeout((self.timer)(), commit).await else {
             self.late_commits += 1;
             return Err(CommitError::Timeout.into());
         };
@@ -155,7 +155,7 @@ fn refused<E>(kind: PublishErrorKind) -> Failure<E> {
 }
 
 /// Returns the result of `call`, or `None` if `timer` ends first.
-async fn before<T>(timer: impl Future, call: impl Future<Output = T>) -> Option<T> {
+async fn with_timeout<T>(timer: impl Future, call: impl Future<Output = T>) -> Option<T> {
     let mut timer = pin!(timer);
     let mut call = pin!(call);
     poll_fn(|cx| match call.as_mut().poll(cx) {
@@ -189,9 +189,9 @@ impl<E> From<CommitError<E>> for Failure<E> {
 /// for as long as the store hangs.
 ///
 /// Jobs and wakers are user code, so none is called or dropped under the lock.
-pub(super) struct Queue<E>(Mutex<State<E>>);
+pub(super) struct Queue<E>(Mutex<QueueState<E>>);
 
-struct State<E> {
+struct QueueState<E> {
     /// The waiting jobs, by the number of their ticket.
     jobs: BTreeMap<u64, Job<E>>,
     next_ticket: u64,
@@ -201,7 +201,7 @@ struct State<E> {
 
 impl<E> Default for Queue<E> {
     fn default() -> Self {
-        Self(Mutex::new(State {
+        Self(Mutex::new(QueueState {
             jobs: BTreeMap::new(),
             next_ticket: 0,
             is_closed: false,

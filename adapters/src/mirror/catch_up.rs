@@ -45,7 +45,7 @@ impl<T> CatchUp<T> {
 
     /// The highest revision whose commit the read can have.
     fn newest_in_read(&self) -> Revision {
-        self.read.claimed.min(self.after + 1)
+        self.read.may_contain_up_to.min(self.after + 1)
     }
 
     /// The revision that the view must reach, while `begun` is the last revision that is sure to come.

@@ -72,7 +72,7 @@ where
             changed: read.changed,
             epoch: read.epoch,
             missing: read.missing,
-            claimed: read.claimed,
+            may_contain_up_to: read.may_contain_up_to,
             awaits_reload: read.awaits_reload,
             last_complete: read.last_complete,
         }

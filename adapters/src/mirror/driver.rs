@@ -2,7 +2,7 @@
 //!
 //! | phase | what a step does | next phase |
 //! | --- | --- | --- |
-//! | reading | reads the store | following, if the read fits; reading, if it failed; ended, if closed or if the store is put back to another state |
+//! | reading | reads the store | following, if the read fits; reading, if it failed; ended, if closed or if the store is restored or replaced |
 //! | following | waits for the watcher or for a request of a reader, and applies the available events | reading, on a lag of events not applied yet, or if decoding panicked; ended, on the end of the watcher or a close |
 //! | ended | returns the end again | ended |
 //!
@@ -21,8 +21,8 @@
 //! lag is known. A view that was read within the lag is read again.
 //!
 //! Each view is a state of the engine's history. [`Publisher::reset`](crate::Publisher::reset) ends
-//! the engine before the store is put back to another state, so a read is discarded if the engine
-//! has ended for that reason. After a shutdown the store goes on, and so does the read.
+//! the engine before the store is restored or replaced, so a read is discarded if the engine
+//! has ended for that reason. After a shutdown the store stays valid, so the read continues.
 
 mod run;
 
@@ -38,13 +38,13 @@ use super::catch_up::CatchUp;
 use super::decode::{Decode, DecodeWith, Undecoded};
 use super::error::{Health, MirrorEnd, MirrorError};
 use super::handle::{Mirror, PastView, Shared};
-use super::in_memory::{WithinCheck, stores_own_state};
+use super::in_memory::{SelectorCoverage, published_state};
 use super::map::Raw;
 use super::options::MirrorOptions;
 use super::signal::MirrorCloser;
 use super::snapshot::{Snapshot, SnapshotReader, SnapshotRequest};
 use super::view::View;
-use crate::poll_budget::reads_a_step;
+use crate::poll_budget::next_poll_reads_history;
 use crate::thread_waker::{block_on, poll_published};
 use crate::{
     EndReason, Hub, Lagged, MAX_REVISION, Reached, RecvError, Revision, Selector, WatchError,
@@ -59,9 +59,9 @@ const STEPS_PER_POLL: usize = 16;
 /// these methods.
 ///
 /// - **Lagging:** a slow driver delays neither the publisher nor other watchers. It catches up like a
-///   [`Watcher`](crate::Watcher), and readers see an older state meanwhile.
+///   [`Watcher`], and readers see an older state meanwhile.
 /// - **Dropping** it unregisters its watcher. Readers keep the last state, and a wait for a later state fails with
-///   [`MirrorEnd::Dropped`](super::MirrorEnd::Dropped). If the driver's last read has failed, that state lacks events,
+///   [`MirrorEnd::Dropped`]. If the driver's last read has failed, that state lacks events,
 ///   so the mirror *withdraws* it: [`Mirror::view`] returns `None`, and every wait fails.
 /// - **Closing:** after the publisher is dropped, the driver applies everything published, and then the
 ///   mirror ends.
@@ -127,13 +127,13 @@ pub struct MirrorDriver<R, T = Raw> {
     shared: Arc<Shared<T>>,
     /// The state that readers see, and that the next step changes.
     view: View<T>,
-    /// Whether readers have got a first state.
+    /// Whether readers have seen a first state.
     has_state: bool,
     phase: Phase,
     /// A read that readers do not see yet.
     catch_up: Option<CatchUp<T>>,
-    reads: Reads,
-    within: WithinCheck,
+    reads: PastReads,
+    coverage: SelectorCoverage,
     /// The revision of the transaction that heals the last lag, until it is applied.
     healing: Option<Revision>,
     /// The dispatch of the lowest revision that a reader waits for. The watcher does not report
@@ -145,7 +145,7 @@ pub struct MirrorDriver<R, T = Raw> {
 
 /// What earlier reads have shown about the store's revisions.
 #[derive(Default)]
-struct Reads {
+struct PastReads {
     /// The number of the last read, if it was trusted although the hub had not reached it.
     trusted_ahead: Option<Revision>,
     /// The highest `at_least` for which an older read has replaced the watcher.
@@ -220,7 +220,7 @@ impl Step {
     }
 }
 
-/// The result of a step, or `None` if the work has no news for the caller yet.
+/// The result of a step, or `None` if the step must continue because it has nothing to report yet.
 type Outcome<R> = Result<Option<Step>, MirrorError<<R as SnapshotReader>::Error>>;
 
 impl Mirror {
@@ -336,8 +336,8 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
             has_state: false,
             phase: Phase::Reading { at_least },
             catch_up: None,
-            reads: Reads::default(),
-            within: WithinCheck::default(),
+            reads: PastReads::default(),
+            coverage: SelectorCoverage::default(),
             healing: None,
             dispatched: None,
             steps: 0,
@@ -471,13 +471,14 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
         let before = self.shared.hub.revision();
         let read = {
             let mut interrupted = pin!(self.shared.interrupted());
+            // Checked before the read starts, because a blocking reader does all its work in the call.
             match poll_fn(|cx| Poll::Ready(interrupted.as_mut().poll(cx))).await {
                 Poll::Ready(reason) => Err(reason),
                 Poll::Pending => {
                     let mut reading = pin!(self.reader.read(request));
                     poll_fn(|cx| {
-                        // Polled first, because it may block the thread. The store may be put back to
-                        // another state meanwhile.
+                        // Polled first, because it may block the thread. The store may be restored or
+                        // replaced meanwhile.
                         let read = reading.as_mut().poll(cx);
                         match interrupted.as_mut().poll(cx) {
                             Poll::Ready(reason) => Poll::Ready(Err(reason)),
@@ -512,8 +513,8 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
             return Err(MirrorError::Revision { revision: number });
         }
         let read = snapshot.into_view();
-        // The read has every commit up to `revision`, and may have those up to `claimed`.
-        let (revision, claimed) = match hub.numbering() {
+        // The read has every commit up to `revision`, and may have those up to `newest`.
+        let (revision, newest) = match hub.numbering() {
             Numbering::Store => (number, number),
             // The first publish will show whether the number is right: see `check_numbering`.
             Numbering::Unknown => (number.min(before), number),
@@ -531,15 +532,16 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
         if self.has_state {
             read = self.view.keep_missing(read);
         }
-        if (revision, claimed) != (number, number) {
+        if (revision, newest) != (number, number) {
             read.revision = revision;
             read.changed = revision;
-            read.claimed = claimed;
+            read.may_contain_up_to = newest;
         }
         // If this panics, the next step reads the store again.
         let read = self.decode.read(read);
         self.phase = Phase::Following;
-        if revision < claimed.min(after) {
+        if revision < newest.min(after) {
+            // The read may contain commits above its revision, so readers must not see it yet.
             self.catch_up = Some(CatchUp::new(read, before, after));
             return Ok(None);
         }
@@ -663,11 +665,11 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
     /// Judges the number of the last read again, because later publishes show who chooses the revisions.
     fn check_numbering(&mut self) {
         let hub = &self.shared.hub;
-        if self.view.claimed > self.view.revision && hub.numbering() == Numbering::Store {
+        if self.view.may_contain_up_to > self.view.revision && hub.numbering() == Numbering::Store {
             // The store was read before its first publish, and its number was right.
-            self.view.revision = self.view.claimed;
-            self.view.changed = self.view.claimed;
-            self.reads.trusted_ahead = Some(self.view.claimed);
+            self.view.revision = self.view.may_contain_up_to;
+            self.view.changed = self.view.may_contain_up_to;
+            self.reads.trusted_ahead = Some(self.view.may_contain_up_to);
             self.show(Vec::new());
         } else if self.reads.trusted_ahead == Some(self.view.revision)
             && hub.numbering() > Numbering::Store
@@ -699,6 +701,7 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
                 Phase::Reading { .. } => return Poll::Ready(Ok(None)),
                 Phase::Following => {}
             }
+            // Registered before the readers' waits are checked. A reader that starts to wait later wakes this task.
             if self.shared.driver.register(cx.waker()) {
                 return Poll::Ready(self.end(EndReason::Closed).map(Some));
             }
@@ -710,15 +713,15 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
             if step.is_some() {
                 return Poll::Ready(Ok(step));
             }
-            if reads_a_step(&self.watcher) {
-                // The store was read for long, and the watcher may stand far behind it.
+            if next_poll_reads_history(&self.watcher) {
+                // After a long read, the watcher may have many events to skip. Let other tasks run in between.
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
         }
     }
 
-    /// Handles what the watcher reports. `None` if all of it was applied before.
+    /// Handles the watcher's events, lag or end. Returns `None` if the view needs none of them, or a read is due.
     fn receive(
         &mut self,
         polled: Poll<Result<(), RecvError>>,
@@ -746,9 +749,11 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
         // The lowest revision of a state that needs no event of the lag.
         let known = lagged.last + u64::from(lagged.heals);
         if known <= self.view.revision {
+            // The last read contains the missed events.
             return None;
         }
         if lagged.heals && self.view.newest_commit() < lagged.first {
+            // The view is the state right before the lag, so the next transaction repairs it.
             self.healing = Some(known);
         } else {
             self.phase = Phase::Reading { at_least: known };
@@ -765,10 +770,11 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
             && batch.last_revision() > known
             && let Some(shown) = self.decode.undecoded(&self.view)
             && let Some(view) =
-                stores_own_state(&self.reader, &self.shared.hub, batch.last_revision())
-            && self.within.is_within(&view, shown, &self.shared.selector)
+                published_state(&self.reader, &self.shared.hub, batch.last_revision())
+            && self.coverage.covers(&view, shown, &self.shared.selector)
         {
-            let events = batch.iter().filter(|it| it.revision() > known).count();
+            // The store's own state contains the batch, so share that state instead of applying the events.
+            let events = batch.iter().filter(|new| new.revision() > known).count();
             let revision = view.revision;
             drop(batch);
             self.healing = None;

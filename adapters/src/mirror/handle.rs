@@ -421,14 +421,14 @@ pub(super) struct Shared<T> {
     pub(super) hub: Arc<Hub>,
     pub(super) selector: Selector,
     pub(super) driver: Arc<DriverSignal>,
-    state: Mutex<State<T>>,
+    state: Mutex<ShownState<T>>,
     /// The readers that wait for a revision.
     readers: WakerList,
     /// The readers that wait for a change. They have no order, because almost every change ends the wait of all.
     change_readers: WakerList,
 }
 
-struct State<T> {
+struct ShownState<T> {
     /// The state that readers see. `None` before the first read of the store, and once it is withdrawn.
     view: Option<View<T>>,
     /// The revision of the last view, even if that is withdrawn.
@@ -444,7 +444,7 @@ struct State<T> {
     end: Option<MirrorEnd>,
 }
 
-impl<T> State<T> {
+impl<T> ShownState<T> {
     /// The outcome of a wait. `None` if the reader has to wait.
     fn outcome(&self, wanted: Wanted) -> Option<Result<View<T>, MirrorWaitError>> {
         if let Some(view) = &self.view
@@ -469,7 +469,7 @@ impl<T> Shared<T> {
             driver: Arc::new(DriverSignal::new(Arc::downgrade(&hub))),
             hub,
             selector,
-            state: Mutex::new(State {
+            state: Mutex::new(ShownState {
                 view: None,
                 applied: None,
                 is_withdrawn: false,
@@ -497,9 +497,8 @@ impl<T> Shared<T> {
         }
     }
 
-    /// Shows a new view to readers, with those that were the state before it, and wakes the readers
-    /// that waited for it. There is a new view only when no read is failing, so the failures end in
-    /// the same step: a reader that waited for the view finds the mirror healthy.
+    /// Shows a new view to readers, adds the `past` states before it, and wakes the readers that waited for it.
+    /// It clears the failures under the same lock, so a reader that gets the view finds the mirror healthy.
     pub(super) fn set_view(&self, view: View<T>, past: Vec<PastView<T>>) {
         let mut state = self.state.lock();
         let revision = view.revision;
@@ -513,6 +512,7 @@ impl<T> Shared<T> {
         let failing = state.failing.take();
         state.is_resyncing = false;
         drop(state);
+        // Races with `Applied::poll`. A reader that has missed the new view is in its list by now.
         let reached = self.readers.take_up_to(revision);
         let changed = has_changed.then(|| self.change_readers.take_all());
         self.hub.wake(reached.chain(changed.into_iter().flatten()));
@@ -520,7 +520,7 @@ impl<T> Shared<T> {
         drop((old, removed, failing));
     }
 
-    /// Records that the store is read again. The next view ends that.
+    /// Records that a reload has begun, which lasts until the next view.
     pub(super) fn start_resync(&self) {
         self.state.lock().is_resyncing = true;
     }
@@ -561,14 +561,13 @@ impl<T> Shared<T> {
     }
 
     /// Completes with the reason once the mirror must end whatever its driver does: it was asked to
-    /// end, or the store is put back to another state. After any other end of the engine the store goes on,
-    /// and can be read.
+    /// end, or the store is restored or replaced. After any other end of the engine, the store can still be read.
     pub(super) async fn interrupted(&self) -> EndReason {
         self.ended_for(|reason| reason == EndReason::SourceReset)
             .await
     }
 
-    /// Completes once the mirror was asked to end, or the engine has ended for a reason that counts.
+    /// Completes once the mirror was asked to end, or the engine has ended for a reason that `counts` accepts.
     async fn ended_for(&self, counts: impl Fn(EndReason) -> bool) -> EndReason {
         let mut engine_ended = pin!(self.hub.ended());
         let mut end = None;
@@ -581,7 +580,7 @@ impl<T> Shared<T> {
             {
                 end = Some(reason);
             }
-            end.filter(|it| counts(*it))
+            end.filter(|reason| counts(*reason))
                 .map_or(Poll::Pending, Poll::Ready)
         })
         .await
@@ -612,14 +611,14 @@ impl<T> PastViews<T> {
         Self { limit, views }
     }
 
-    /// Adds states. Returns those that there is no room for, to be dropped without a guard.
+    /// Adds states. Returns the states over the limit, for the caller to drop outside of the lock.
     fn add(&mut self, newer: Vec<PastView<T>>) -> Vec<PastView<T>> {
         self.views.extend(newer);
         let over = self.views.len().saturating_sub(self.limit);
         self.views.drain(..over).collect()
     }
 
-    /// The state at a revision, if it is one of these.
+    /// The state at a revision, if it is still kept.
     fn at(&self, revision: Revision) -> Option<View<T>> {
         let index = self.views.partition_point(|past| past.upto < revision);
         self.views.get(index)?.view.at(revision)

@@ -7,7 +7,7 @@ use super::view::View;
 use crate::{Hub, Revision, Selector};
 
 /// The state that the store keeps in memory, if it is at a published revision of `at_least` or later.
-pub(super) fn stores_own_state(
+pub(super) fn published_state(
     reader: &impl SnapshotReader,
     hub: &Hub,
     at_least: Revision,
@@ -23,14 +23,14 @@ pub(super) fn stores_own_state(
 /// Checks that one state after another has only keys that the mirror selects. The cost follows the changes between
 /// the states, and not the parts of the selector.
 #[derive(Default)]
-pub(super) struct WithinCheck {
+pub(super) struct SelectorCoverage {
     /// A key outside the selector that the last state had.
     outside: Option<Bytes>,
 }
 
-impl WithinCheck {
+impl SelectorCoverage {
     /// Whether `selector` matches every key of `state`. It must match every key of `shown`.
-    pub(super) fn is_within(&mut self, state: &View, shown: &View, selector: &Selector) -> bool {
+    pub(super) fn covers(&mut self, state: &View, shown: &View, selector: &Selector) -> bool {
         if (self.outside.as_ref()).is_some_and(|key| state.contains_key(key)) {
             return false;
         }
@@ -69,7 +69,7 @@ mod tests {
         let mut random = fastrand::Rng::with_seed(1);
         for parts in [1, 10, 1_000] {
             let selector = Selector::any((0..parts).map(|nth| Selector::prefix(format!("{nth}/"))));
-            let (mut check, mut state) = (WithinCheck::default(), Snapshot::at(0));
+            let (mut check, mut state) = (SelectorCoverage::default(), Snapshot::at(0));
             let mut shown = View::default();
             for revision in 1..1_000 {
                 let outside = ["", "0", "5x", "z"][random.usize(..4)];
@@ -81,7 +81,7 @@ mod tests {
                 state.apply(revision, [&change]);
                 let state = state.clone().into_view();
                 let expected = state.iter().all(|(key, _)| selector.matches(key));
-                assert_eq!(check.is_within(&state, &shown, &selector), expected);
+                assert_eq!(check.covers(&state, &shown, &selector), expected);
                 if expected {
                     shown = state;
                 }

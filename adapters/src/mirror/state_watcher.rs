@@ -124,7 +124,7 @@ impl StateWatcher {
     fn poll_item(&mut self, cx: &mut Context<'_>) -> Poll<Result<StateEvent, RecvError>> {
         let revision = match ready!(self.changes.poll(cx)).map_err(RecvError::Closed)? {
             Next::Change(event) if self.state_contains(&event) => {
-                self.changes.delivered(self.changes.claimed);
+                self.changes.delivered(self.changes.may_contain_up_to);
                 return self.poll_item(cx);
             }
             Next::Change(event) => return Poll::Ready(Ok(StateEvent::Change(event))),
@@ -137,7 +137,7 @@ impl StateWatcher {
 
     /// Whether the state was read before the first publish, which has now shown that its number was right.
     fn state_contains(&self, event: &Event) -> bool {
-        event.revision() <= self.changes.claimed
+        event.revision() <= self.changes.may_contain_up_to
             && self.mirror.hub().numbering() == Numbering::Store
     }
 
@@ -154,7 +154,7 @@ impl StateWatcher {
             Ok(view) => {
                 self.loading = None;
                 self.changes.delivered(view.revision());
-                self.changes.claimed = view.claimed;
+                self.changes.may_contain_up_to = view.may_contain_up_to;
                 if view.awaits_reload {
                     // The next events could take values back, so the next state replaces them.
                     self.changes.needs_state(view.revision, view.revision + 1);

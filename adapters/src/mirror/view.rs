@@ -35,11 +35,11 @@ pub struct View<T = Raw> {
     pub(super) revision: Revision,
     /// The first revision at which this is known to be the state.
     pub(super) changed: Revision,
-    /// The engine's, once a mirror shows the view.
+    /// The engine's epoch, once a mirror shows the view.
     pub(super) epoch: u64,
     pub(super) missing: Option<Arc<Selector>>,
     /// The highest revision that the last read of the store may contain, if the mirror could not trust it. Otherwise 0.
-    pub(super) claimed: Revision,
+    pub(super) may_contain_up_to: Revision,
     /// Whether this is a read that could not catch up. It may be newer than the events after its revision, so another
     /// read follows it.
     pub(super) awaits_reload: bool,
@@ -65,7 +65,7 @@ impl<T> View<T> {
             changed: revision,
             epoch: 0,
             missing: None,
-            claimed: 0,
+            may_contain_up_to: 0,
             awaits_reload: false,
             last_complete: None,
         }
@@ -97,7 +97,7 @@ impl<T> View<T> {
     #[doc(hidden)]
     #[must_use]
     pub fn newest_commit(&self) -> Revision {
-        self.revision.max(self.claimed)
+        self.revision.max(self.may_contain_up_to)
     }
 
     /// Whether the events after this state could take its values back. The mirror's next state replaces them.

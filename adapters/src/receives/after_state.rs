@@ -2,7 +2,7 @@
 
 use std::task::{Context, Poll, ready};
 
-use crate::poll_budget::{EVENTS_PER_POLL, reads_a_step};
+use crate::poll_budget::{EVENTS_PER_POLL, next_poll_reads_history};
 use crate::{Bookmark, EndReason, Event, Lagged, RecvError, Revision, Watcher};
 
 /// The next thing that a receiver must deliver.
@@ -19,9 +19,9 @@ pub enum Next {
 pub struct AfterState {
     watcher: Watcher,
     /// The revision of the last state.
-    state: Revision,
+    state_revision: Revision,
     /// The last state may contain commits up to this revision, although its own revision is lower.
-    pub(crate) claimed: Revision,
+    pub(crate) may_contain_up_to: Revision,
     /// The lowest revision of a state that must precede any further event.
     needed: Option<Revision>,
     /// The bookmark while the consumer lacks a state. The watcher's own has moved on.
@@ -35,8 +35,8 @@ impl AfterState {
     #[must_use]
     pub fn new(watcher: Watcher) -> Self {
         let mut new = Self::resuming(watcher);
-        new.needed = Some(new.state);
-        new.held = Some(Self::refused(new.watcher.bookmark().epoch));
+        new.needed = Some(new.state_revision);
+        new.held = Some(Self::invalid_bookmark(new.watcher.bookmark().epoch));
         new
     }
 
@@ -44,8 +44,8 @@ impl AfterState {
     #[must_use]
     pub fn resuming(watcher: Watcher) -> Self {
         Self {
-            state: watcher.start_revision() - 1,
-            claimed: 0,
+            state_revision: watcher.start_revision() - 1,
+            may_contain_up_to: 0,
             watcher,
             needed: None,
             held: None,
@@ -55,7 +55,7 @@ impl AfterState {
 
     /// A bookmark that the hub of this epoch and its successors refuse.
     #[must_use]
-    pub fn refused(epoch: u64) -> Bookmark {
+    pub fn invalid_bookmark(epoch: u64) -> Bookmark {
         let (epoch, revision) = (!epoch, 0);
         Bookmark { epoch, revision }
     }
@@ -73,12 +73,12 @@ impl AfterState {
                 return Poll::Ready(Ok(Next::State(revision)));
             }
             match ready!(self.watcher.poll_recv(cx)) {
-                Ok(event) if event.revision() <= self.state => {}
+                Ok(event) if event.revision() <= self.state_revision => {}
                 Ok(event) => return Poll::Ready(Ok(Next::Change(event))),
                 Err(RecvError::Lagged(lagged)) => self.handle_lag(lagged),
                 Err(RecvError::Closed(reason)) => return Poll::Ready(Err(reason)),
             }
-            if reads_a_step(&self.watcher) {
+            if next_poll_reads_history(&self.watcher) {
                 break;
             }
         }
@@ -89,8 +89,9 @@ impl AfterState {
     fn handle_lag(&mut self, lagged: Lagged) {
         // The lowest revision of a state that needs no event of the lag.
         let known = lagged.last + u64::from(lagged.heals);
-        let is_healed = lagged.heals && self.state.max(self.claimed) < lagged.first;
-        if known > self.state && !is_healed {
+        let is_healed =
+            lagged.heals && self.state_revision.max(self.may_contain_up_to) < lagged.first;
+        if known > self.state_revision && !is_healed {
             self.needs_state(lagged.first - 1, known);
         }
     }
@@ -99,7 +100,7 @@ impl AfterState {
     pub fn needs_state(&mut self, received: Revision, revision: Revision) {
         let epoch = self.watcher.bookmark().epoch;
         self.needed = Some(revision);
-        let revision = received.max(self.state);
+        let revision = received.max(self.state_revision);
         self.held.get_or_insert(Bookmark { epoch, revision });
     }
 
@@ -112,7 +113,7 @@ impl AfterState {
     /// Records that the consumer gets an error instead of the state at this revision. Its changes follow, but
     /// the bookmark stays.
     pub fn skipped(&mut self, revision: Revision) {
-        self.state = revision;
+        self.state_revision = revision;
         self.needed = None;
     }
 
@@ -126,7 +127,7 @@ impl AfterState {
     pub fn bookmark(&self) -> Bookmark {
         self.held.unwrap_or_else(|| {
             let Bookmark { epoch, revision } = self.watcher.bookmark();
-            let revision = revision.max(self.state);
+            let revision = revision.max(self.state_revision);
             Bookmark { epoch, revision }
         })
     }

@@ -7,7 +7,7 @@ const DEFAULT_STALE_AFTER: Duration = Duration::from_secs(10);
 /// A larger difference between the two clocks is a suspend, or a step of the wall clock.
 const CLOCK_JUMP: Duration = Duration::from_secs(1);
 /// Proofs that are closer than this fraction of their bound need not be told apart.
-const STEPS_PER_BOUND: u32 = 32;
+const SLICES_PER_BOUND: u32 = 32;
 const MAX_PROBES: usize = 64;
 
 /// A proof that a source has every commit that its store made before a certain time.
@@ -130,11 +130,11 @@ impl Freshness {
 
     /// Whether both proofs turn stale at nearly the same time.
     pub(super) fn is_close_to(&self, other: &Self) -> bool {
-        let step = self.stale_after.min(DEFAULT_STALE_AFTER) / STEPS_PER_BOUND;
+        let slice = self.stale_after.min(DEFAULT_STALE_AFTER) / SLICES_PER_BOUND;
         let wall = self.noted_wall.max(other.noted_wall);
         let wall = wall.duration_since(self.noted_wall.min(other.noted_wall));
-        self.distance(other).max(wall.unwrap_or_default()) <= step
-            && self.stale_after.abs_diff(other.stale_after) <= step
+        self.distance(other).max(wall.unwrap_or_default()) <= slice
+            && self.stale_after.abs_diff(other.stale_after) <= slice
     }
 }
 

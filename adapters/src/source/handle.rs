@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::freshness::Freshness;
 use super::reader::SourceReader;
-use super::shared::{Shared, State};
+use super::shared::{Shared, SourceState};
 use super::status::{SourceError, Status};
 use crate::thread_waker::{block_on, block_until, deadline_after};
 use crate::{Hub, Revision, Selector};
@@ -81,7 +81,7 @@ impl Source {
     /// ```
     pub async fn hub_after_async(&self, hub: &Hub) -> Option<Hub> {
         hub.ended().await;
-        let next = |state: &State| match state.hub.end_reason() {
+        let next = |state: &SourceState| match state.hub.end_reason() {
             _ if state.status.has_ended() => Some(None),
             None => Some(Some(state.hub.clone())),
             Some(_) => None,
@@ -149,7 +149,7 @@ impl Source {
     pub async fn status_after_async(&self, known: &Status) -> Status {
         let _waiter = self.shared.add_waiter();
         let other =
-            |state: &State| Some(self.shared.status(state)).filter(|status| status != known);
+            |state: &SourceState| Some(self.shared.status(state)).filter(|status| status != known);
         self.shared.state.wait(other).await
     }
 
@@ -240,12 +240,12 @@ impl Source {
         self.shared.state.read(|state| state.reader.clone())
     }
 
-    /// The bytes that a later run needs in addition to a bookmark to resume, such as etcd's cursor. Most sources have
-    /// none.
+    /// The *resume token*: the bytes that a later run needs in addition to a bookmark to resume, such as etcd's cursor.
+    /// Most sources have none.
     ///
-    /// These bytes are unrelated to a proof of [freshness](Self::freshness). They cover every event that a watcher
-    /// has received so far, and must be at least as new as the bookmark that you resume from. Therefore, get the
-    /// bookmark before you call this method. If you save the two separately, save these bytes first.
+    /// The token is unrelated to [freshness](Self::freshness). It covers every event that a watcher has received so
+    /// far, and must be at least as new as the bookmark that you resume from. Therefore, get the bookmark before you
+    /// call this method. If you save the two separately, save the token first.
     ///
     /// ```
     /// # use kvwatch::source::{Sink, Status, Update};
@@ -260,7 +260,7 @@ impl Source {
     pub fn proof(&self) -> Option<Bytes> {
         match self.origin() {
             Some(origin) => origin.proof(),
-            None => self.shared.proof.lock().clone(),
+            None => self.shared.resume_token.lock().clone(),
         }
     }
 

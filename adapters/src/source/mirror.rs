@@ -46,18 +46,18 @@ const LONGEST_REST: Duration = Duration::from_secs(10);
 #[must_use = "the driver ends when the last clone is dropped"]
 pub struct SourceMirror(Arc<Readers>);
 
-/// What all clones of the handle own together.
+/// Shared by all clones of the handle. Dropping it ends the driver.
 struct Readers(Arc<Shared>);
 
 struct Shared {
     source: Source,
     keys: Selector,
-    state: Observed<State>,
+    state: Observed<ReadState>,
     /// Since when readers have found the mirror behind its live source.
     behind_since: Mutex<Option<Instant>>,
 }
 
-struct State {
+struct ReadState {
     /// The first mirror from its start, and each later one once it has a state.
     mirror: Option<Mirror>,
     /// The status of the reads, apart from that of the source.
@@ -98,7 +98,7 @@ impl Source {
             Err(WatchError::Closed(_)) => (None, None),
             watched => watched.map(Some)?.unzip(),
         };
-        let state = Observed::new(State {
+        let state = Observed::new(ReadState {
             mirror,
             status: Status::Live.stale(SourceError::new(Loading)),
             is_wanted: true,
@@ -285,7 +285,7 @@ impl SourceMirror {
     pub async fn mirror_after_async(&self, known: Option<&Mirror>) -> Option<Mirror> {
         let is_next =
             |it: &&Mirror| !known.is_some_and(|known| known.is_same(it)) && it.has_state();
-        let next = |state: &State| match state.mirror.as_ref().filter(is_next) {
+        let next = |state: &ReadState| match state.mirror.as_ref().filter(is_next) {
             Some(mirror) => Some(Some(mirror.clone())),
             None => state.status.has_ended().then_some(None),
         };

@@ -1,4 +1,4 @@
-//! The state that a sink shares with its consumers, and the timer that tells them when its proof expires.
+//! The state that a sink shares with its consumers, and the timer that tells them when its proof of freshness expires.
 //!
 //! The follower reports a status, and consumers see that status unless it is live with an expired proof. Each read
 //! compares the age, so only waiters need the timer. `state` is locked before `age`.
@@ -21,19 +21,19 @@ use crate::{Hub, Revision};
 const LONGEST_SLEEP: Duration = Duration::from_secs(1);
 
 /// The target of the log events that a source repeats if it derives from another one, so that a program can omit them.
-pub(super) const LAYER: &str = "kvwatch::source::layer";
+pub(super) const LAYER_TARGET: &str = "kvwatch::source::layer";
 
 pub(super) struct Shared {
-    pub(super) state: Observed<State>,
-    /// Apart from the state, because it changes with each transaction and wakes nobody.
-    pub(super) proof: Mutex<Option<Bytes>>,
+    pub(super) state: Observed<SourceState>,
+    /// Kept apart from `state`, because it changes with each transaction and wakes nobody.
+    pub(super) resume_token: Mutex<Option<Bytes>>,
     /// The freshness for which its waiters were last woken.
     pub(super) announced: Observed<Option<Freshness>>,
     age: Mutex<Age>,
     timer: Condvar,
 }
 
-pub(super) struct State {
+pub(super) struct SourceState {
     pub(super) hub: Hub,
     /// What the follower has reported.
     pub(super) status: Status,
@@ -69,7 +69,7 @@ impl Age {
 
 impl Shared {
     pub(super) fn new(hub: Hub, reader: SourceReader) -> Arc<Self> {
-        let state = State {
+        let state = SourceState {
             hub,
             status: Status::Live.stale(SourceError::new("the source is starting")),
             reader,
@@ -79,7 +79,7 @@ impl Shared {
         };
         Arc::new(Self {
             state: Observed::new(state),
-            proof: Mutex::default(),
+            resume_token: Mutex::default(),
             announced: Observed::new(None),
             age: Mutex::default(),
             timer: Condvar::new(),
@@ -87,7 +87,7 @@ impl Shared {
     }
 
     /// The status that consumers see.
-    pub(super) fn status(&self, state: &State) -> Status {
+    pub(super) fn status(&self, state: &SourceState) -> Status {
         match &state.status {
             Status::Live => self.age.lock().check().map_or(Status::Live, Status::behind),
             reported => reported.clone(),
@@ -128,12 +128,12 @@ impl Shared {
         if !new.is_some_and(|new| new.is_stale()) {
             age.behind_since = None;
         }
-        let has_turned = age.check() != before;
+        let has_status_changed = age.check() != before;
         self.start_timer(age);
-        if has_turned {
+        if has_status_changed {
             self.wake_waiters();
         }
-        if has_turned || self.announced.read(|old| has_moved(*old, new)) {
+        if has_status_changed || self.announced.read(|old| has_moved(*old, new)) {
             self.announced.set(|announced| announced, new);
             self.timer.notify_one();
         }
@@ -159,7 +159,7 @@ impl Shared {
         drop(age);
         match behind_since {
             Some(since) if !was_logged => {
-                tracing::warn!(target: LAYER, "the source is {}", Status::behind(since));
+                tracing::warn!(target: LAYER_TARGET, "the source is {}", Status::behind(since));
             }
             None if was_logged => tracing::info!("the source has caught up"),
             _ => {}
@@ -167,11 +167,11 @@ impl Shared {
     }
 
     /// Keeps the timer running until the result is dropped.
-    pub(super) fn add_waiter(self: &Arc<Self>) -> Waiter<'_> {
+    pub(super) fn add_waiter(self: &Arc<Self>) -> TimerGuard<'_> {
         let mut age = self.age.lock();
         age.waiters += 1;
         self.start_timer(age);
-        Waiter(self)
+        TimerGuard(self)
     }
 
     fn start_timer(self: &Arc<Self>, mut age: MutexGuard<'_, Age>) {
@@ -217,9 +217,9 @@ fn has_moved(old: Option<Freshness>, new: Option<Freshness>) -> bool {
     }
 }
 
-pub(super) struct Waiter<'a>(&'a Shared);
+pub(super) struct TimerGuard<'a>(&'a Shared);
 
-impl Drop for Waiter<'_> {
+impl Drop for TimerGuard<'_> {
     fn drop(&mut self) {
         self.0.age.lock().waiters -= 1;
     }

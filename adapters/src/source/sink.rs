@@ -13,14 +13,14 @@ use bytes::Bytes;
 use super::freshness::Freshness;
 use super::handle::Source;
 use super::reader::SourceReader;
-use super::shared::{LAYER, Observed, Shared, State};
+use super::shared::{LAYER_TARGET, Observed, Shared, SourceState};
 use super::status::{SourceError, Status};
 use crate::mirror::{Snapshot, SnapshotReader, SnapshotRequest};
 use crate::thread_waker::{block_until, deadline_after, race};
 use crate::{Backoff, Change, EndReason, Hub, PublishError, PublishErrorKind, Publisher, Revision};
 
 /// A source that stays live for this long starts its backoff anew.
-const STABLE: Duration = Duration::from_secs(1);
+const STABLE_AFTER: Duration = Duration::from_secs(1);
 
 /// What a follower has read from its store. Pass it to [`Sink::apply`].
 #[derive(Debug)]
@@ -263,7 +263,7 @@ impl Sink {
         let Some(publisher) = self.publisher.take() else {
             return;
         };
-        tracing::warn!(target: LAYER, "the store was restored or replaced: watchers end");
+        tracing::warn!(target: LAYER_TARGET, "the store was restored or replaced: watchers end");
         // A watcher that ends finds the reason in the status.
         let status = self.source.status();
         if self.retries.interrupt() || status.is_behind() {
@@ -273,8 +273,8 @@ impl Sink {
         publisher.start_reset();
     }
 
-    /// Sets the bytes that [`Source::proof`] returns, which a later run needs in order to resume. Call it before
-    /// publishing the events that these bytes cover.
+    /// Sets the resume token that [`Source::proof`] returns: the bytes that a later run needs in order to resume. Call
+    /// it before publishing the events that the token covers. It does not affect [freshness](Self::fresh).
     ///
     /// ```
     /// # use kvwatch::source::{Sink, Status, Update};
@@ -287,11 +287,11 @@ impl Sink {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn prove(&self, proof: Bytes) {
-        let old = self.source.shared.proof.lock().replace(proof);
+        let old = self.source.shared.resume_token.lock().replace(proof);
         drop(old);
     }
 
-    /// Proves that the hub has everything that the store committed before the noted time. It is cheap.
+    /// Renews the source's freshness with a proof that the hub has every commit from before the noted time. It is cheap.
     ///
     /// From now on, a live source turns stale whenever its last proof is older than that proof's
     /// [`stale_after`](Freshness::stale_after). If the store cannot give a proof, pass `None`: the source then has no
@@ -367,13 +367,13 @@ impl Sink {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn failed(&mut self, error: impl Display + Send + Sync + 'static) -> Duration {
-        let is_passed_on = is_passed_on(&error);
+        let is_from_other_source = is_from_other_source(&error);
         let status = match self.source.status() {
             // An outage does not give the permission back.
             refused @ Status::Refused { .. } => refused,
             status => status.stale(SourceError::new(error)),
         };
-        self.fail(status, is_passed_on)
+        self.fail(status, is_from_other_source)
     }
 
     /// Reports that the store responds, but that the source is not current yet. The source becomes stale, even if it
@@ -393,9 +393,9 @@ impl Sink {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn behind(&mut self, reason: impl Display + Send + Sync + 'static) {
-        let is_passed_on = is_passed_on(&reason);
+        let is_from_other_source = is_from_other_source(&reason);
         let status = self.source.status().stale(SourceError::new(reason));
-        self.report(status, is_passed_on);
+        self.report(status, is_from_other_source);
     }
 
     /// Reports that the store itself refuses the follower. Returns a delay, like [`failed`](Self::failed).
@@ -411,20 +411,20 @@ impl Sink {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn refused(&mut self, error: impl Display + Send + Sync + 'static) -> Duration {
-        let is_passed_on = is_passed_on(&error);
+        let is_from_other_source = is_from_other_source(&error);
         let (since, error) = (self.source.status().since(), SourceError::new(error));
-        self.fail(Status::Refused { since, error }, is_passed_on)
+        self.fail(Status::Refused { since, error }, is_from_other_source)
     }
 
-    fn fail(&mut self, status: Status, is_passed_on: bool) -> Duration {
-        self.report(status, is_passed_on);
+    fn fail(&mut self, status: Status, is_from_other_source: bool) -> Duration {
+        self.report(status, is_from_other_source);
         self.retries.fail(self.source.hub().revision())
     }
 
-    fn report(&mut self, status: Status, is_passed_on: bool) {
+    fn report(&mut self, status: Status, is_from_other_source: bool) {
         if status != self.source.status() {
-            if is_passed_on || status.is_behind() {
-                tracing::warn!(target: LAYER, "the source is {status}");
+            if is_from_other_source || status.is_behind() {
+                tracing::warn!(target: LAYER_TARGET, "the source is {status}");
             } else {
                 tracing::warn!("the source is {status}");
             }
@@ -453,7 +453,7 @@ impl Sink {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn end(self, error: impl Display + Send + Sync + 'static) {
-        tracing::error!(target: LAYER, %error, "the source has ended");
+        tracing::error!(target: LAYER_TARGET, %error, "the source has ended");
         let error = Some(SourceError::new(error));
         self.set_status(Status::Ended { error });
     }
@@ -487,7 +487,7 @@ impl Sink {
         }
     }
 
-    fn state(&self) -> &Observed<State> {
+    fn state(&self) -> &Observed<SourceState> {
         &self.source.shared.state
     }
 
@@ -551,8 +551,8 @@ impl Sink {
         sink
     }
 
-    /// Switches to a new origin, and takes over its hub, its reader, its freshness, its [`proof`](Source::proof) and
-    /// its status. End the previous origin's hub first.
+    /// Switches to a new origin, and takes over its hub, its reader, its freshness, its
+    /// [resume token](Source::proof) and its status. End the previous origin's hub first.
     ///
     /// ```
     /// # use kvwatch::{Builder, source::Sink};
@@ -570,7 +570,7 @@ impl Sink {
         // A mirror that finds the new hub must find its reader.
         self.state().set(|state| &mut state.reader, origin.reader());
         self.source().shared.set_hub(origin.hub());
-        self.pass_on(origin);
+        self.copy_status(origin);
     }
 
     /// Copies the origin's status and freshness to this source, until the origin's hub ends. The source is not live
@@ -588,7 +588,7 @@ impl Sink {
         let hub = source.hub();
         while hub.end_reason().is_none() {
             let freshness = origin.freshness();
-            let status = self.pass_on(&origin);
+            let status = self.copy_status(&origin);
             let changed = race(
                 origin.status_after_async(&status),
                 origin.freshness_after_async(freshness),
@@ -601,8 +601,8 @@ impl Sink {
         }
     }
 
-    /// Returns the origin's status. The origin has logged it already.
-    fn pass_on(&mut self, origin: &Source) -> Status {
+    /// Copies the origin's freshness and status, and returns that status. The origin has logged it already.
+    fn copy_status(&mut self, origin: &Source) -> Status {
         // A follower gives its proof before it reports that it is live.
         let status = origin.status();
         self.fresh(origin.freshness());
@@ -617,7 +617,7 @@ impl Sink {
 }
 
 /// Whether the error comes from the status of another source.
-fn is_passed_on(error: &dyn Any) -> bool {
+fn is_from_other_source(error: &dyn Any) -> bool {
     error.is::<SourceError>()
 }
 
@@ -676,7 +676,7 @@ impl Retries {
     /// Notes that the source is not live. Returns whether it was.
     fn interrupt(&mut self) -> bool {
         let live_since = self.live_since.take();
-        if live_since.is_some_and(|since| since.elapsed() >= STABLE) {
+        if live_since.is_some_and(|since| since.elapsed() >= STABLE_AFTER) {
             self.failures = 0;
         }
         live_since.is_some()

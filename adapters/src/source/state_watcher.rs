@@ -129,8 +129,8 @@ impl SourceStateWatcher {
     fn position(&self) -> Bookmark {
         match (&self.phase, &self.mirror) {
             (Phase::Watching(events), _) => events.bookmark(),
-            (_, Some(mirror)) => AfterState::refused(mirror.hub().epoch()),
-            (_, None) => AfterState::refused(self.mirrors.source().hub().epoch()),
+            (_, Some(mirror)) => AfterState::invalid_bookmark(mirror.hub().epoch()),
+            (_, None) => AfterState::invalid_bookmark(self.mirrors.source().hub().epoch()),
         }
     }
 }

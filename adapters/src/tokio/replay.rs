@@ -9,7 +9,7 @@ use tokio::{task, time};
 use super::turn::Turn;
 use crate::{RecvError, ReplayJob, Watcher};
 
-/// How long the first steps of a replay are kept for clients that return a little later.
+/// How long the first pages of a replay are kept for clients that return a little later.
 const LINGER: Duration = Duration::from_secs(10);
 
 /// A backlog is small if it takes at most this many polls, none of which waits or finds more than this many events.
@@ -63,10 +63,10 @@ impl Paced {
 
 fn spawn(job: ReplayJob) {
     task::spawn_blocking(move || {
-        if let Some(steps) = job.run() {
+        if let Some(pages) = job.run() {
             Handle::current().spawn(async move {
                 time::sleep(LINGER).await;
-                drop(steps);
+                drop(pages);
             });
         }
     });

@@ -152,7 +152,7 @@ impl<K: WatchKey, V: Value + 'static> TableWatcher<K, V> {
         if self.reader.is_watched() {
             bookmark
         } else {
-            AfterState::refused(bookmark.epoch)
+            AfterState::invalid_bookmark(bookmark.epoch)
         }
     }
 

@@ -72,7 +72,7 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
     }
 
     /// Like [`run`](Self::run), but retries a failed read of the store after a delay. When the engine
-    /// ends, it retries once more, immediately. [`Mirror::health`] reports the last error, and every
+    /// ends, it retries once more, immediately. [`Mirror::health`](crate::Mirror::health) reports the last error, and every
     /// error is logged with `tracing`.
     ///
     /// # Errors
