@@ -299,13 +299,6 @@ impl<T> Mirror<T> {
         Hub::clone(&self.shared.hub)
     }
 
-    /// The keys that this mirror holds.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn selector(&self) -> &Selector {
-        &self.shared.selector
-    }
-
     /// Why the mirror has ended, or `None` while it is kept up to date.
     ///
     /// ```
@@ -622,5 +615,15 @@ impl<T> PastViews<T> {
     fn at(&self, revision: Revision) -> Option<View<T>> {
         let index = self.views.partition_point(|past| past.upto < revision);
         self.views.get(index)?.view.at(revision)
+    }
+}
+
+// Hidden methods, for the other crates of kvwatch. They are not part of the API.
+impl<T> Mirror<T> {
+    /// The keys that this mirror holds.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn selector(&self) -> &Selector {
+        &self.shared.selector
     }
 }

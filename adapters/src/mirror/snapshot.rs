@@ -198,13 +198,6 @@ impl SnapshotRequest {
     pub fn at_least(&self) -> Revision {
         self.at_least
     }
-
-    /// Whether the mirror has an earlier state, from which it keeps the [missing](Snapshot::set_missing) keys.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn has_state(&self) -> bool {
-        self.has_state
-    }
 }
 
 /// All keys and values of a selector at one revision: the result of a [`SnapshotReader`].
@@ -300,23 +293,6 @@ impl Snapshot {
         self.view.changed = revision;
     }
 
-    /// Names the keys that the store cannot read now: see [`View::missing`]. Publish a lag whenever they change.
-    ///
-    /// A mirror that [has a state](SnapshotRequest::has_state) keeps its own entries for them. For any other, insert their
-    /// last known entries, or fail the read.
-    ///
-    /// ```
-    /// use kvwatch::{Selector, mirror::Snapshot};
-    ///
-    /// let mut snapshot = Snapshot::at(7);
-    /// snapshot.set_missing(Some(Selector::prefix("members/")));
-    /// assert!(snapshot.into_view().missing().is_some());
-    /// ```
-    #[doc(hidden)]
-    pub fn set_missing(&mut self, keys: Option<Selector>) {
-        self.view.missing = keys.map(Arc::new);
-    }
-
     /// The value of a key. `None` if the key does not exist.
     ///
     /// ```
@@ -356,5 +332,34 @@ impl<K: Into<Bytes>, V: Into<Bytes>> Extend<(K, V)> for Snapshot {
         for (key, value) in entries {
             self.insert(key, value);
         }
+    }
+}
+
+// Hidden methods, for the other crates of kvwatch. They are not part of the API.
+impl SnapshotRequest {
+    /// Whether the mirror has an earlier state, from which it keeps the [missing](Snapshot::set_missing) keys.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn has_state(&self) -> bool {
+        self.has_state
+    }
+}
+
+impl Snapshot {
+    /// Names the keys that the store cannot read now: see [`View::missing`]. Publish a lag whenever they change.
+    ///
+    /// A mirror that [has a state](SnapshotRequest::has_state) keeps its own entries for them. For any other, insert their
+    /// last known entries, or fail the read.
+    ///
+    /// ```
+    /// use kvwatch::{Selector, mirror::Snapshot};
+    ///
+    /// let mut snapshot = Snapshot::at(7);
+    /// snapshot.set_missing(Some(Selector::prefix("members/")));
+    /// assert!(snapshot.into_view().missing().is_some());
+    /// ```
+    #[doc(hidden)]
+    pub fn set_missing(&mut self, keys: Option<Selector>) {
+        self.view.missing = keys.map(Arc::new);
     }
 }

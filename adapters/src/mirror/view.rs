@@ -93,20 +93,6 @@ impl<T> View<T> {
         self.revision
     }
 
-    /// The highest revision whose commit this state can contain.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn newest_commit(&self) -> Revision {
-        self.revision.max(self.may_contain_up_to)
-    }
-
-    /// Whether the events after this state could take its values back. The mirror's next state replaces them.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn awaits_reload(&self) -> bool {
-        self.awaits_reload
-    }
-
     /// The position of this state in the engine's history. A watch that starts
     /// [after](crate::WatchOptions::after) it delivers every later change. A view built directly from a
     /// snapshot has epoch 0.
@@ -517,6 +503,23 @@ impl<T> fmt::Debug for Difference<'_, T> {
             .field("old", &self.old)
             .field("new", &self.new)
             .finish()
+    }
+}
+
+// Hidden methods, for the other crates of kvwatch. They are not part of the API.
+impl<T> View<T> {
+    /// The highest revision whose commit this state can contain.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn newest_commit(&self) -> Revision {
+        self.revision.max(self.may_contain_up_to)
+    }
+
+    /// Whether the events after this state could take its values back. The mirror's next state replaces them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn awaits_reload(&self) -> bool {
+        self.awaits_reload
     }
 }
 
