@@ -3,6 +3,7 @@
 //! | question | guide |
 //! | --- | --- |
 //! | How do I add watches to my store? | [`library`] |
+//! | How do consumers resume after a restart? | [`revisions`] |
 //! | Which receiver fits my job? | [`choosing`] |
 //! | Where do I publish if a store has multiple writers? | [`writers`] |
 //! | How do I test code that watches? | [`testing`] |
@@ -44,6 +45,7 @@ pub mod cost;
 pub mod errors;
 pub mod guarantees;
 pub mod library;
+pub mod revisions;
 pub mod shutdown;
 pub mod testing;
 pub mod writers;

@@ -21,6 +21,7 @@ mod exactly_once;
 #[cfg(feature = "sources")]
 mod flags_store;
 mod flume;
+mod forced_failures;
 mod gaps;
 mod input;
 mod interest;
@@ -43,6 +44,7 @@ mod model;
 mod numbers;
 mod orderings;
 mod own_store;
+mod ports_store;
 mod progress;
 mod promises;
 mod raft_guide;

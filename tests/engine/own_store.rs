@@ -1,4 +1,4 @@
-//! The store of `docs/library/store.md`, with several writers, lags and restarts.
+//! The store of `docs/library/revisions.md`, with several writers, lags and restarts.
 
 #[path = "../../examples/demos/own_store/main.rs"]
 #[allow(dead_code, reason = "`main` runs in the tests of the examples")]

@@ -30,6 +30,7 @@ mod plain {
     use std::io::{BufRead, BufReader};
     use std::net::TcpStream;
     use std::process::{Child, Stdio};
+    use std::thread;
     use std::time::Duration;
 
     use kvwatch::Change;

@@ -31,6 +31,7 @@ mod own_server;
 mod permissions;
 mod plain_store;
 mod proxy;
+mod raft_guide;
 mod random;
 mod ranges;
 mod read_at_event;

@@ -78,14 +78,14 @@ mod documents {
     #[doc = include_str!("../../docs/library/store.md")]
     mod library {}
 
+    #[doc = include_str!("../../docs/library/revisions.md")]
+    mod revisions {}
+
     #[doc = include_str!("../../docs/library/long-polls.md")]
     mod long_polls {}
 
     #[doc = include_str!("../../docs/library/migrating.md")]
     mod migrating {}
-
-    #[doc = include_str!("../../docs/library/operating.md")]
-    mod operating {}
 
     #[doc = include_str!("../../docs/command/postgres.md")]
     mod postgres {}
@@ -111,14 +111,8 @@ mod documents {
     #[doc = include_str!("../../docs/concepts.md")]
     mod concepts {}
 
-    #[doc = include_str!("../../docs/library/cost.md")]
-    mod cost {}
-
     #[doc = include_str!("../../docs/library/writers.md")]
     mod writers {}
-
-    #[doc = include_str!("../../docs/library/choosing.md")]
-    mod choosing {}
 
     #[doc = include_str!("../../docs/library/shutdown.md")]
     mod shutdown {}

@@ -10,5 +10,4 @@
 //! [resumes-benchmark]: https://github.com/kvwatch/kvwatch/blob/main/docs/internals/benchmark-details.md#large-transactions-and-resumes
 //! [setups-benchmark]: https://github.com/kvwatch/kvwatch/blob/main/docs/internals/benchmark-tables.md#shared-runtimes-shared-events-and-borrowed-keys
 //! [visible]: crate::guide::guarantees#a-published-event-is-not-visible-yet
-// `kvwatch-tests` runs the programs, which need other crates.
-#![cfg_attr(not(doctest), doc = include_str!("cost.md"))]
+#![doc = include_str!("cost.md")]

@@ -9,7 +9,7 @@
 //! [freshness]: https://github.com/kvwatch/kvwatch/blob/main/docs/concepts.md#freshness
 //! [in-async-code]: crate::guide::writers#in-async-code
 //! [limits-of-isolation]: https://github.com/kvwatch/kvwatch/blob/main/docs/internals/design.md#limits-of-isolation
-//! [restart]: crate::guide::library#restart
+//! [restart]: crate::guide::revisions#restart
 //! [writers]: crate::guide::writers
 // `kvwatch-tests` runs the program, which needs more of tokio.
 #![cfg_attr(not(doctest), doc = include_str!("guarantees.md"))]

@@ -1,5 +1,5 @@
 //! A store with watches, and three copies of it: `cargo run -p kvwatch-examples --example own_store -- FILE`.
-//! `docs/library/store.md` explains each part.
+//! `docs/library/revisions.md` explains each part.
 
 use std::collections::BTreeMap;
 use std::path::Path;

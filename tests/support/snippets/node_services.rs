@@ -1,0 +1,18 @@
+/// Builds the node's gRPC services. A linearizable read waits until the node has reached `read_index`.
+fn services<F>(node_id: u64, mirror: Mirror, read_index: impl Fn() -> F + Send + Sync + 'static) -> Etcd<HubStore>
+where
+    F: Future<Output = Result<Revision, Error>> + Send + 'static,
+{
+    let mut identity = Identity::default();
+    identity.member_id = node_id;
+    let hub = mirror.hub();
+    let barrier = move || {
+        let hub = hub.clone();
+        let index = read_index();
+        async move {
+            hub.wait_for_async(index.await?).await?;
+            Ok(())
+        }
+    };
+    Etcd::for_mirror(mirror).identity(identity).read_barrier(Duration::from_secs(2), barrier).build()
+}
