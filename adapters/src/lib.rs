@@ -1,5 +1,5 @@
-//! A library that adds watches to a key-value store: subscribe to a key, a prefix or a range, and receive every
-//! change once, in order. It was made for the apply path of a Raft node, and fits any store.
+//! A library that adds watches to a key-value store: subscribe to a key, a prefix or a range, and receive its
+//! changes in order. It was made for the apply path of a Raft node, and fits any store.
 //!
 //! **Start here: [Add watches to your store](guide::library).**
 //!
@@ -31,11 +31,18 @@
 //! | [`Publisher`] | the store's end: publishes changes and transactions. There is only one, so events have a total order |
 //! | [`Hub`] | the consumers' end: registers watchers. Clone it freely |
 //! | [`Watcher`] | receives events: blocking, `async`, as an iterator, as a `Stream`, or in batches |
+//! | [`Change`] | a put or a delete, as the store publishes it |
+//! | [`Event`] | a change with its revision, as a watcher receives it |
+//! | [`Selector`] | the keys to watch: a key, a prefix, a range, or several of them |
+//! | [`WatchOptions`] | where a watch starts, and what it delivers |
+//! | [`Bookmark`] | the position after which a watch resumes |
+//! | [`Mirror`] | keeps the current values, and repairs them after a lag |
 //!
 //! A [`Change`] owns its key and value. To publish slices, use a [`Draft`]. If your store's commit awaits, use a [`Committer`].
 //!
-//! The modules [`publishing`], [`watching`], [`resuming`], [`errors`] and [`stats`] group the other types by job. Except for
-//! `CommitError`, you can also import those types from the root, as in `use kvwatch::RecvError`.
+//! The modules [`publishing`], [`watching`], [`events`], [`resuming`], [`errors`] and [`stats`] group the other types by job. You can also
+//! import their types from the root, as in `use kvwatch::RecvError`. The same holds for [`Backoff`], [`Committer`], [`Latest`], [`Subscription`],
+//! [`WatcherExt`] and [`WorkQueue`].
 //!
 //! # Falling behind
 //!
@@ -68,7 +75,6 @@
 //!
 //! | type | role |
 //! | --- | --- |
-//! | [`Mirror`] | keeps the current values |
 //! | [`Subscription`] | resumes where it stopped, even after a crash |
 //! | [`Latest`] | delivers only the newest event of each key |
 //! | [`WorkQueue`] | merges and retries the jobs of a controller |
@@ -77,6 +83,7 @@
 //! # Guides
 //!
 //! - [Add watches to your store](guide::library)
+//! - [A store with revisions](guide::revisions)
 //! - [Choosing a receiver](guide::choosing)
 //! - [Multiple writers](guide::writers)
 //! - [Testing](guide::testing)
@@ -102,8 +109,8 @@
 
 #[cfg(feature = "async-std")]
 pub mod async_std;
-mod backoff;
-mod committer;
+pub mod backoff;
+pub mod committer;
 pub mod decoded;
 #[cfg(feature = "flume")]
 pub mod flume;
@@ -129,23 +136,29 @@ pub mod tokio;
 #[cfg(feature = "tower")]
 pub mod tower;
 pub mod watching;
-mod work_queue;
+pub mod work_queue;
 
+// The front page shows only the types that most programs need.
 #[doc(inline)]
 pub use kvwatch_core::{
-    BStr, Batch, Bookmark, Builder, Bytes, Change, Dispatcher, Draft, Event, EventKind, Hub,
-    Publisher, Revision, Selector, WatchOptions, Watcher,
+    Bookmark, Builder, Change, Event, Hub, Publisher, Selector, WatchOptions, Watcher,
 };
-
-pub use backoff::Backoff;
-pub use committer::Committer;
-pub use latest::Latest;
+#[doc(inline)]
 pub use mirror::Mirror;
-pub use stream::WatcherExt;
-pub use subscription::Subscription;
-pub use work_queue::WorkQueue;
 
-// Rustdoc shows most of these in the module of their job.
+// Programs import these from the root too. Rustdoc shows them in their modules.
+#[doc(hidden)]
+pub use backoff::Backoff;
+#[doc(hidden)]
+pub use committer::Committer;
+#[doc(hidden)]
+pub use latest::Latest;
+#[doc(hidden)]
+pub use stream::WatcherExt;
+#[doc(hidden)]
+pub use subscription::Subscription;
+#[doc(hidden)]
+pub use work_queue::WorkQueue;
 #[doc(hidden)]
 pub use {kvwatch_core::*, lock_file::LockFile, log_pause::LogPause, receives::Items};
 
@@ -158,9 +171,16 @@ pub mod errors {
     };
 }
 
-/// Types that the methods of a [`Publisher`] take and return.
+/// The parts of an [`Event`], and batches of events.
+pub mod events {
+    pub use kvwatch_core::{BStr, Batch, Bytes, EventKind, Revision};
+}
+
+/// Types that the methods of a [`Publisher`] take and return, and the dispatcher that delivers its events.
 pub mod publishing {
-    pub use kvwatch_core::{Entries, Lossy, MAX_REVISION, Permit, PublisherBy, Writer};
+    pub use kvwatch_core::{
+        Dispatcher, Draft, Entries, Lossy, MAX_REVISION, Permit, PublisherBy, Writer,
+    };
 }
 
 /// Resuming watches after a restart, or from the store's own log.

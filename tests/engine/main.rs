@@ -23,6 +23,7 @@ mod flags_store;
 mod flume;
 mod forced_failures;
 mod gaps;
+mod imports;
 mod input;
 mod interest;
 mod isolation;
