@@ -31,7 +31,7 @@
 use std::fmt;
 use std::task::{Context, Poll, ready};
 
-use crate::poll_budget::{EVENTS_PER_POLL, next_poll_reads_history};
+use crate::receives::{EVENTS_PER_POLL, next_poll_reads_history};
 use crate::receives::ReceiveState;
 use crate::{Bookmark, Event, PrevValue, RecvError, Watcher};
 

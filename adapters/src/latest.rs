@@ -47,7 +47,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::task::{Context, Poll};
 use std::{fmt, mem};
 
-use crate::poll_budget::EVENTS_PER_POLL;
+use crate::receives::EVENTS_PER_POLL;
 use crate::receives::ReceiveState;
 use crate::{
     Bookmark, Bytes, Change, EventKind, EventRef, Lagged, PrevValue, RecvError, Revision,

@@ -40,7 +40,7 @@
 //!
 //! A [`Change`] owns its key and value. To publish slices, use a [`Draft`]. If your store's commit awaits, use a [`Committer`].
 //!
-//! The modules [`publishing`], [`watching`], [`events`], [`resuming`], [`errors`] and [`stats`] group the other types by job. You can also
+//! The modules [`publishing`], [`watching`], [`resuming`], [`errors`] and [`stats`] group the other types by job. You can also
 //! import their types from the root, as in `use kvwatch::RecvError`. The same holds for [`Backoff`], [`Committer`], [`Latest`], [`Subscription`],
 //! [`WatcherExt`] and [`WorkQueue`].
 //!
@@ -109,8 +109,8 @@
 
 #[cfg(feature = "async-std")]
 pub mod async_std;
-pub mod backoff;
-pub mod committer;
+mod backoff;
+mod committer;
 pub mod decoded;
 #[cfg(feature = "flume")]
 pub mod flume;
@@ -121,8 +121,8 @@ mod log_pause;
 #[cfg(feature = "metrics")]
 pub mod metrics;
 pub mod mirror;
-mod poll_budget;
 pub mod progress;
+pub mod publishing;
 #[doc(hidden)]
 pub mod receives;
 pub mod source;
@@ -136,7 +136,7 @@ pub mod tokio;
 #[cfg(feature = "tower")]
 pub mod tower;
 pub mod watching;
-pub mod work_queue;
+mod work_queue;
 
 // The front page shows only the types that most programs need.
 #[doc(inline)]
@@ -168,18 +168,6 @@ pub mod errors {
         BookmarkError, BuildError, CommitError, CompactError, EndReason, LagReason, Lagged,
         LineageError, PublishError, PublishErrorKind, RecvError, RecvTimeoutError, ReplayError,
         ReserveError, TryRecvError, WaitError, WatchError,
-    };
-}
-
-/// The parts of an [`Event`], and batches of events.
-pub mod events {
-    pub use kvwatch_core::{BStr, Batch, Bytes, EventKind, Revision};
-}
-
-/// Types that the methods of a [`Publisher`] take and return, and the dispatcher that delivers its events.
-pub mod publishing {
-    pub use kvwatch_core::{
-        Dispatcher, Draft, Entries, Lossy, MAX_REVISION, Permit, PublisherBy, Writer,
     };
 }
 

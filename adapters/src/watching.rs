@@ -1,9 +1,12 @@
-//! Options, iterators and futures of a [`Hub`](crate::Hub) and its [`Watcher`](crate::Watcher)s.
+//! Options, batches, iterators and futures of a [`Watcher`](crate::Watcher), the parts of an [`Event`](crate::Event), and
+//! helpers for consumers.
 
 pub use kvwatch_core::{
-    BatchIter, Closer, EventRef, Filter, Iter, Overflow, PrevValue, Reached, SelectorPart,
+    BStr, Batch, Bytes, EventKind, Revision, BatchIter, Closer, EventRef, Filter, Iter, Overflow, PrevValue, Reached, SelectorPart,
     Transaction, TryIter, Unwatched, Waited, WatcherId,
 };
 
+pub use crate::backoff::Backoff;
 #[doc(inline)]
 pub use crate::receives::Items;
+pub use crate::work_queue::WorkQueue;

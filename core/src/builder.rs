@@ -10,11 +10,11 @@ use crate::change::{MAX_REVISION, Revision};
 use crate::dispatcher::Dispatcher;
 use crate::engine::Engine;
 use crate::engine::config::Config;
-use crate::engine::replay_source::ReplaySource;
 use crate::error::BuildError;
 use crate::hub::Hub;
 use crate::publisher::Publisher;
 use crate::replay::Replay;
+use crate::replay::ReplaySource;
 use crate::selector::Selector;
 
 /// The largest ingress, in messages.

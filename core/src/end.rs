@@ -84,7 +84,7 @@ impl fmt::Display for EndReason {
             Self::ShutDown => "the publisher was shut down",
             Self::Failed => "the dispatcher failed",
             Self::PublisherPanicked => "the publisher's thread panicked",
-            Self::SourceReset => "the store was put back to another state",
+            Self::SourceReset => "the store was restored or replaced",
             Self::Unpublished => "the publisher ended before it published the store's last commit",
         })
     }

@@ -68,8 +68,6 @@ mod log;
 mod models;
 mod options;
 mod publisher;
-#[cfg(test)]
-mod random;
 mod reached;
 mod registry;
 mod replay;
@@ -78,10 +76,10 @@ mod selector;
 mod serialize;
 mod stats;
 mod sync;
+#[cfg(test)]
+mod tests;
 mod unwatched;
 mod watcher;
-#[cfg(test)]
-mod woken;
 
 pub use batch::{Batch, BatchIter, Transaction};
 pub use bookmark::{Bookmark, BookmarkError, Lineage, LineageError};

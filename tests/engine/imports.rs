@@ -25,26 +25,23 @@ macro_rules! also_at_root {
 }
 
 also_at_root! {
-    backoff: [Backoff]
-    committer: [Committer]
     errors: [
         BookmarkError, BuildError, CommitError, CompactError, EndReason, LagReason, Lagged, LineageError,
         PublishError, PublishErrorKind, RecvError, RecvTimeoutError, ReplayError, ReserveError, TryRecvError,
         WaitError, WatchError
     ]
-    events: [BStr, Batch, Bytes, EventKind, Revision]
     latest: [Latest]
     mirror: [Mirror]
-    publishing: [Dispatcher, Draft, Entries, Lossy, MAX_REVISION, Permit, PublisherBy, Writer]
+    publishing: [Committer, Dispatcher, Draft, Entries, Lossy, MAX_REVISION, Permit, PublisherBy, Writer]
     resuming: [Lineage, Replay, ReplayRequest, Replayed]
     stats: [HistoryStats, Stats, WatcherCounts, WatcherStats]
     stream: [WatcherExt]
     subscription: [Subscription]
     watching: [
+        BStr, Backoff, Batch, Bytes, EventKind, Revision, WorkQueue,
         BatchIter, Closer, EventRef, Filter, Items, Iter, Overflow, PrevValue, Reached, SelectorPart, Transaction,
         TryIter, Unwatched, Waited, WatcherId
     ]
-    work_queue: [WorkQueue]
 }
 
 mod only_in_modules {

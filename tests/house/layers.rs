@@ -10,9 +10,9 @@ pub(crate) const ENGINE: Layers = &[
     "scheduler",
     "dispatch",
     "pipeline",
-    "deferred scratch",
+    "deferred",
     "ingress",
-    "chunk config matcher message_batch replay_source revisions sequencer spares stragglers waiters",
+    "chunk config matcher message_batch revisions sequencer spares waiters",
 ];
 
 /// The directory of each package, with its layers.
@@ -33,11 +33,11 @@ pub(crate) const PACKAGES: &[(&str, Layers)] = &[
     (
         "adapters",
         &[
-            "tokio async_std flume tower metrics watching work_queue guide",
+            "tokio async_std flume tower metrics publishing watching work_queue guide",
             "source stream subscription",
             "committer decoded latest mirror progress timed",
             "receives",
-            "backoff lock_file log_pause poll_budget thread_waker",
+            "backoff lock_file log_pause thread_waker",
         ],
     ),
     (

@@ -44,7 +44,7 @@ use super::options::MirrorOptions;
 use super::signal::MirrorCloser;
 use super::snapshot::{Snapshot, SnapshotReader, SnapshotRequest};
 use super::view::View;
-use crate::poll_budget::next_poll_reads_history;
+use crate::receives::next_poll_reads_history;
 use crate::thread_waker::{block_on, poll_published};
 use crate::{
     EndReason, Hub, Lagged, MAX_REVISION, Reached, RecvError, Revision, Selector, WatchError,

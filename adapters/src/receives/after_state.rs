@@ -2,7 +2,7 @@
 
 use std::task::{Context, Poll, ready};
 
-use crate::poll_budget::{EVENTS_PER_POLL, next_poll_reads_history};
+use crate::receives::{EVENTS_PER_POLL, next_poll_reads_history};
 use crate::{Bookmark, EndReason, Event, Lagged, RecvError, Revision, Watcher};
 
 /// The next thing that a receiver must deliver.

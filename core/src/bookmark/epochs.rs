@@ -26,7 +26,7 @@ struct Past {
     /// The highest revision of an accepted bookmark. It may be ahead of the publisher.
     accepted: Revision,
     /// The remote store is unreachable, and may have begun another epoch.
-    is_awaited: bool,
+    may_be_outdated: bool,
 }
 
 impl Epochs {
@@ -74,7 +74,7 @@ impl Epochs {
     }
 
     pub(crate) fn await_lineage(&self) {
-        self.past.lock().is_awaited = true;
+        self.past.lock().may_be_outdated = true;
     }
 
     /// See [`Hub::catch_up_target`](crate::Hub::catch_up_target).
@@ -86,7 +86,7 @@ impl Epochs {
         match past.lineage.kept(bookmark.epoch) {
             _ if bookmark.epoch == self.current() => Some(bookmark.revision),
             Some(kept) => Some(kept.min(bookmark.revision)),
-            None => (!past.is_awaited).then_some(0),
+            None => (!past.may_be_outdated).then_some(0),
         }
     }
 
@@ -100,7 +100,7 @@ impl Epochs {
         let needed = published.max(past.accepted);
         let continues = next == current || lineage.kept(current).is_some_and(|kept| needed <= kept);
         if continues {
-            (past.lineage, past.is_awaited) = (lineage, false);
+            (past.lineage, past.may_be_outdated) = (lineage, false);
             self.current.store(next, Ordering::Release);
         }
         continues

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use crate::bookmark::Epochs;
 use crate::change::Revision;
-use crate::engine::replay_source::ReplaySource;
 use crate::log::segment::SEGMENT_EVENTS;
+use crate::replay::ReplaySource;
 use crate::selector::Selector;
 
 /// The options of [`Builder`](crate::Builder), checked.

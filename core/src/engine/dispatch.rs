@@ -7,8 +7,8 @@ use std::time::Instant;
 use crate::change::Revision;
 use crate::engine::deferred::{Deferred, TraceEvent};
 use crate::engine::message_batch::{MessageBatch, Sealed};
+use crate::engine::pipeline::DispatchState;
 use crate::engine::pipeline::Pipeline;
-use crate::engine::scratch::DispatchState;
 use crate::log::gap::{Gap, Repair};
 use crate::log::segment::{Copies, Run, Segment};
 use crate::options::{Filter, Overflow};
@@ -17,7 +17,7 @@ use crate::registry::queue::Queue;
 use crate::registry::slab::Slot;
 use crate::sync::RwLockReadGuard;
 
-/// The outcome of a step. [`DispatchState::cancelled`] lists the watchers that it cancelled on overflow.
+/// The outcome of a step. Its `Scratch` lists the watchers that it cancelled on overflow.
 pub(super) struct Queued<'a> {
     /// Everything up to this revision is in the queues.
     pub(super) last: Revision,
@@ -39,7 +39,7 @@ impl Pipeline {
         state: &mut DispatchState,
         deferred: &mut Deferred,
     ) -> Option<Queued<'_>> {
-        debug_assert!(state.cancelled.is_empty());
+        debug_assert!(state.scratch.cancelled.is_empty());
         match self.next_few(state) {
             Some(few) => Some(self.dispatch_segment(state, few, deferred)),
             None => self.dispatch_batch(state, deferred),
@@ -71,7 +71,7 @@ impl Pipeline {
         let published = self.revisions.published();
         let few = self
             .ingress
-            .receive_few(&mut state.buffer, self.config.epochs.current())?;
+            .receive_few(&mut state.scratch.buffer, self.config.epochs.current())?;
         // A lossy publish may have dropped empty transactions since, whose revisions still need a step.
         state.more_waits = few.last < published;
         Some(few)
@@ -135,12 +135,14 @@ impl Pipeline {
         let mut last_served = None;
         let mut last_woken = None;
         let mut copies = Copies::new(segment);
-        for (watcher, picks) in state
-            .matcher
-            .find(&registry, &self.hasher, &segment.records)
+        for (watcher, matches) in
+            state
+                .scratch
+                .matcher
+                .find(&registry, &self.hasher, &segment.records)
         {
             let queue = registry.queue(watcher);
-            let enqueued = queue.enqueue(Run::new(segment, picks), &mut copies);
+            let enqueued = queue.enqueue(Run::new(segment, matches), &mut copies);
             if enqueued.was_behind {
                 state.stragglers.add(&registry, watcher);
             }
@@ -163,7 +165,7 @@ impl Pipeline {
                     let trace = TraceEvent::Cancelled(queue.id, revision);
                     deferred.traces.push(trace);
                     self.counters.cancelled.add_unshared(1);
-                    state.cancelled.push((watcher, queue.id));
+                    state.scratch.cancelled.push((watcher, queue.id));
                 } else {
                     self.counters.fell_behind.add_unshared(1);
                     deferred.traces.push(TraceEvent::Behind(queue.id, revision));
@@ -248,8 +250,13 @@ impl Pipeline {
         if let (Repair::Difference, Some(events)) = (gap.repair(), gap.events()) {
             // A watcher gets its lag and its part of the difference under one lock, or else reads both from the history.
             let mut copies = Copies::new(events);
-            for (watcher, picks) in state.matcher.find(&registry, &self.hasher, &events.records) {
-                let difference = Run::new(events, picks);
+            for (watcher, matches) in
+                state
+                    .scratch
+                    .matcher
+                    .find(&registry, &self.hasher, &events.records)
+            {
+                let difference = Run::new(events, matches);
                 enqueue(registry.queue(watcher), Some(difference), &mut copies);
             }
         }

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use std::{fmt, mem, thread};
 
 use self::cache::{StepCache, Ticket};
-use self::step::{Answer, Keys, Step, Wanted};
+use self::step::{Answer, Keys, ReplayStep, Wanted};
 use crate::change::Revision;
 use crate::engine::Engine;
 use crate::error::ReplayError;
@@ -27,7 +27,7 @@ use crate::sync::{self, Mutex};
 
 /// A polling task. If it must never block, it has a function that runs a job on another thread.
 #[derive(Clone, Copy)]
-pub(crate) struct Task<'a> {
+pub(crate) struct PollingTask<'a> {
     pub(crate) waker: &'a Waker,
     pub(crate) spawn: Option<fn(ReplayJob)>,
 }
@@ -59,7 +59,7 @@ impl LogReader {
         *shared = Arc::downgrade(&reads);
         drop(shared);
         let selector_hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(selector);
-        reads.crowd.lock().note(selector_hash, sync::now());
+        reads.planner.lock().note(selector_hash, sync::now());
         Self {
             reads,
             selector: Arc::new(selector.clone()),
@@ -81,7 +81,7 @@ impl LogReader {
         engine: &Arc<Engine>,
         missing: Lagged,
         prev_values: bool,
-        task: Option<Task<'_>>,
+        task: Option<PollingTask<'_>>,
     ) -> Poll<Answer> {
         let wanted = Wanted {
             selector: Arc::clone(&self.selector),
@@ -117,7 +117,7 @@ impl LogReader {
         &mut self,
         engine: &Arc<Engine>,
         wanted: Wanted,
-        task: Option<Task<'_>>,
+        task: Option<PollingTask<'_>>,
     ) -> Poll<Answer> {
         self.ticket
             .take_if(|ticket| ticket.from != wanted.missing.first);
@@ -126,7 +126,7 @@ impl LogReader {
                 return Poll::Ready(Answer::Step(step));
             }
             let now = sync::now();
-            self.reads.crowd.lock().note(self.selector_hash, now);
+            self.reads.planner.lock().note(self.selector_hash, now);
         }
         let in_outage = self.retries_in_background.then_some(spawn_thread as fn(_));
         let background = task.and_then(|task| Some((task.waker, task.spawn.or(in_outage)?)));
@@ -152,13 +152,13 @@ fn read(reads: &StepCache, engine: &Engine, wanted: &Wanted) -> Answer {
     // Overlapping steps would hold a large transaction twice.
     let to = reads.recent.lock().end_of_gap(wanted);
     let own = Keys::Own(Arc::clone(&wanted.selector));
-    let is_shared = reads.crowd.lock().shares(sync::now());
+    let is_shared = reads.planner.lock().shares(sync::now());
     let mut keys = if is_shared { Keys::All } else { own.clone() };
     let mut attempt = 0;
     loop {
         let read = engine.call_replay(|source| {
             engine.pipeline().counters.replay_reads.add(1);
-            Step::read(source, &engine.pipeline().config, wanted, &keys, to)
+            ReplayStep::read(source, &engine.pipeline().config, wanted, &keys, to)
         });
         let Some(read) = read else {
             return Answer::Lost(wanted.missing);
@@ -206,7 +206,7 @@ const GRACE: (u32, Duration) = (10, Duration::from_micros(100));
 /// Reads for tasks that must not block, such as those of a server.
 ///
 /// A task queues a ticket and sleeps. One job per engine serves the tickets, and gives each step to every ticket
-/// that it answers. It serves the rearmost ticket first, which then picks up the others on its way. A crowd thus
+/// that it answers. It serves the rearmost ticket first, which then matches up the others on its way. A crowd thus
 /// moves through the log together, wherever its watchers start.
 pub struct ReplayJob {
     engine: Arc<Engine>,
@@ -243,7 +243,7 @@ impl ReplayJob {
                 .and_then(|ticket| serve(&reads, &self.engine, &ticket));
             rear = if is_fair { rear } else { next };
         }
-        (!reads.lingers.swap(true, Relaxed)).then_some(reads)
+        (!reads.is_kept_by_a_job.swap(true, Relaxed)).then_some(reads)
     }
 }
 

@@ -13,7 +13,7 @@ use std::ops::Range;
 
 use crate::change::EventKind;
 use crate::log::records::Records;
-use crate::log::segment::{LARGE_EVENTS, Picking, Picks, SEGMENT_EVENTS};
+use crate::log::segment::{LARGE_EVENTS, Matches, MatchesBuilder, SEGMENT_EVENTS};
 use crate::options::Filter;
 use crate::registry::key_hash::KeyHasher;
 use crate::registry::slab::Slot;
@@ -39,13 +39,13 @@ struct MatchingParts {
     /// By the first slot of a part: 1 + its index in `lists`, or 0.
     marks: Vec<u32>,
     /// The first slot of each part, and its records.
-    lists: Vec<(Slot, Picking)>,
+    lists: Vec<(Slot, MatchesBuilder)>,
     /// The watchers that get a list as it is, each with its index in `lists`.
     plain: Vec<(Slot, u32)>,
     /// The watchers with a union or a filter, once for each of their parts that matches.
     mixed: Vec<(Slot, u32)>,
     /// The result: each watcher once, with its records.
-    matched: Vec<(Slot, Picks)>,
+    matched: Vec<(Slot, Matches)>,
 }
 
 impl Matcher {
@@ -58,14 +58,14 @@ impl Matcher {
         registry: &Registry,
         hasher: &KeyHasher,
         records: &Records,
-    ) -> impl Iterator<Item = (Slot, Picks)> {
+    ) -> impl Iterator<Item = (Slot, Matches)> {
         if self.parts.marks.len() != registry.slots() {
             self.resize(registry.slots());
         }
         if let [only] = &records[..] {
             // The parts of one selector never overlap, so this finds each watcher once.
-            registry.matching_one(records.head(only), hasher, |watcher| {
-                self.parts.matched.push((watcher, Picks::from(0..1)));
+            registry.matching_one(records.key_and_kind(only), hasher, |watcher| {
+                self.parts.matched.push((watcher, Matches::from(0..1)));
             });
         } else {
             self.find_parts(registry, hasher, records);
@@ -90,7 +90,7 @@ impl Matcher {
             let spans = &self.spans;
             let keys = spans
                 .iter()
-                .map(|span| records.head(&records[span.start as usize]));
+                .map(|span| records.key_and_kind(&records[span.start as usize]));
             registry.matching(keys, hasher, &mut self.lookup, |nth, kind, slots| {
                 self.parts.add(registry, slots, kind, spans[nth].clone());
             });
@@ -125,7 +125,7 @@ impl MatchingParts {
         }
         let list = self.lists.len() as u32;
         *mark = list + 1;
-        self.lists.push((slots[0], Picking::new(span)));
+        self.lists.push((slots[0], MatchesBuilder::new(span)));
         for &slot in slots {
             let (watcher, filter) = registry.watcher_of(slot);
             if !registry.is_in_union(slot) && (is_private || filter == Filter::All) {
@@ -139,8 +139,8 @@ impl MatchingParts {
     /// Adds each watcher with its records to `matched`, and forgets the parts.
     fn hand_out(&mut self, registry: &Registry, records: &Records) {
         for (watcher, list) in self.plain.drain(..) {
-            let picks = self.lists[list as usize].1.share();
-            self.matched.push((watcher, picks));
+            let matches = self.lists[list as usize].1.share();
+            self.matched.push((watcher, matches));
         }
         if !self.mixed.is_empty() {
             self.hand_out_mixed(registry, records);
@@ -176,8 +176,8 @@ impl MatchingParts {
             }
             indexes.retain(|&index| filter.passes(records[index as usize].kind()));
             indexes.sort();
-            if let Some(picks) = Picks::from_sorted(&indexes) {
-                let shared = equal.iter().map(|&(_, _, slot)| (slot, picks.clone()));
+            if let Some(matches) = Matches::from_sorted(&indexes) {
+                let shared = equal.iter().map(|&(_, _, slot)| (slot, matches.clone()));
                 self.matched.extend(shared);
             }
         }
@@ -201,17 +201,17 @@ mod tests {
     use crate::change::Change;
     use crate::id::WatcherId;
     use crate::options::Overflow;
-    use crate::random::next;
     use crate::registry::interest::Interest;
     use crate::registry::queue::Queue;
     use crate::selector::Selector;
+    use crate::tests::next_random;
 
-    /// The picks of each watcher, in the order of the watchers.
+    /// The matches of each watcher, in the order of the watchers.
     fn find(
         matcher: &mut Matcher,
         watchers: &[(Selector, Filter)],
         records: &Records,
-    ) -> Vec<Option<Picks>> {
+    ) -> Vec<Option<Matches>> {
         let mut registry = Registry::new(usize::MAX, true);
         let interest = Interest::new();
         let hasher = KeyHasher::default();
@@ -221,8 +221,8 @@ mod tests {
         };
         let slots = Vec::from_iter(watchers.iter().map(register));
         let mut found = BTreeMap::new();
-        for (slot, picks) in matcher.find(&registry, &hasher, records) {
-            assert!(found.insert(slot, picks).is_none(), "{slot} came twice");
+        for (slot, matches) in matcher.find(&registry, &hasher, records) {
+            assert!(found.insert(slot, matches).is_none(), "{slot} came twice");
         }
         slots.iter().map(|slot| found.remove(slot)).collect()
     }
@@ -240,7 +240,7 @@ mod tests {
             let changes = (0..events).map(|nth| (nth + 1, Change::put((nth % 4).to_string(), "")));
             let found = find(&mut Matcher::default(), &watchers, &changes.collect());
             let list = |nth: usize| match &found[nth] {
-                Some(Picks::List(list)) => list,
+                Some(Matches::List(list)) => list,
                 other => panic!("{other:?}"),
             };
             for nth in 0..watchers.len() {
@@ -253,7 +253,7 @@ mod tests {
     fn finds_the_same_records_as_a_scan() {
         let mut matcher = Matcher::default();
         let mut seed = 1;
-        let mut below = |bound: u64| next(&mut seed) % bound;
+        let mut below = |bound: u64| next_random(&mut seed) % bound;
         for round in 0..200 {
             let mut watchers = Vec::new();
             for _ in 0..1 + below(30) {
@@ -274,10 +274,10 @@ mod tests {
             let records: Records = (1..=events).map(change).collect();
             let scan = |(selector, filter): &(Selector, Filter)| {
                 let wanted = (0..events as u32).filter(|&nth| {
-                    let (key, kind) = records.head(&records[nth as usize]);
+                    let (key, kind) = records.key_and_kind(&records[nth as usize]);
                     filter.passes(kind) && selector.matches(key)
                 });
-                Picks::from_sorted(&Vec::from_iter(wanted))
+                Matches::from_sorted(&Vec::from_iter(wanted))
             };
             let scanned = Vec::from_iter(watchers.iter().map(scan));
             assert_eq!(find(&mut matcher, &watchers, &records), scanned, "{round}");

@@ -4,7 +4,7 @@ use std::hint::black_box;
 use std::sync::Arc;
 
 use crate::log::records::Records;
-use crate::log::segment::{Picks, Run, Segment};
+use crate::log::segment::{Matches, Run, Segment};
 use crate::options::Filter;
 use crate::selector::Selector;
 
@@ -76,7 +76,7 @@ impl KeyOrder {
         let mut matches = Vec::from_iter(found.flatten().copied());
         matches.retain(|&it| it as usize >= skip && filter.passes(records[it as usize].kind()));
         matches.sort_unstable();
-        Picks::from_sorted(&matches).map(|picks| Run::new(segment, picks))
+        Matches::from_sorted(&matches).map(|matches| Run::new(segment, matches))
     }
 }
 

@@ -11,8 +11,6 @@
 //! cache. Keeping the caller's `Bytes` would cost two cross-thread frees per event, long after the
 //! event left the cache.
 
-mod remove;
-
 use std::iter;
 use std::mem;
 use std::ops::{Deref, Range};
@@ -357,7 +355,7 @@ impl Records {
         }
         let mut ends = mem::take(&mut self.span_ends);
         ends.clear();
-        let mut heads = self.list.iter().map(|record| self.head(record));
+        let mut heads = self.list.iter().map(|record| self.key_and_kind(record));
         let mut last = heads.next().expect("there are two records");
         for (nth, head) in (1..).zip(heads) {
             if !is_same(mem::replace(&mut last, head), head) {
@@ -522,13 +520,14 @@ impl Records {
     /// The end of the span that starts with this record. `None` if there is no such record.
     fn span_end(&self, start: u32) -> Option<u32> {
         let (first, others) = self.list.get(start as usize..)?.split_first()?;
-        let continues = |record: &&Record| is_same(self.head(first), self.head(record));
+        let continues =
+            |record: &&Record| is_same(self.key_and_kind(first), self.key_and_kind(record));
         Some(start + 1 + others.iter().take_while(continues).count() as u32)
     }
 
     /// The key and the kind, which decide who matches a record.
     #[inline(always)]
-    pub(crate) fn head(&self, record: &Record) -> (&[u8], EventKind) {
+    pub(crate) fn key_and_kind(&self, record: &Record) -> (&[u8], EventKind) {
         (self.key(record), record.kind())
     }
 }
@@ -555,6 +554,49 @@ impl FromIterator<(Revision, Change)> for Records {
             records.push(revision, &change);
         }
         records
+    }
+}
+
+/// # Removing records that are not shared yet
+impl Records {
+    /// Removes the records of a revision with their bytes, and keeps the memory. The records must be in order.
+    pub(crate) fn remove(&mut self, revision: Revision) {
+        let start = self
+            .list
+            .partition_point(|record| record.revision < revision);
+        let end = self
+            .list
+            .partition_point(|record| record.revision <= revision);
+        let (bytes_start, shared_start) = self.offsets(start);
+        let (bytes_end, shared_end) = self.offsets(end);
+        self.bytes.drain(bytes_start..bytes_end);
+        for bytes in self.shared.0.drain(shared_start..shared_end) {
+            self.shared_bytes -= bytes.len();
+        }
+        for record in &mut self.list[end..] {
+            for slice in [&mut record.key, &mut record.value, &mut record.prev] {
+                match slice.length {
+                    SHARED => slice.start -= (shared_end - shared_start) as u32,
+                    ABSENT | UNAVAILABLE => {}
+                    _ => slice.start -= (bytes_end - bytes_start) as u32,
+                }
+            }
+        }
+        self.list.drain(start..end);
+    }
+
+    /// Where the records from `nth` on begin in `bytes` and in `shared`. Both follow the order of the records.
+    fn offsets(&self, nth: usize) -> (usize, usize) {
+        let slices = || {
+            let records = self.list[nth..].iter();
+            records.flat_map(|record| [record.key, record.value, record.prev])
+        };
+        let copied = slices().find(|slice| slice.length as usize <= MAX_COPIED);
+        let shared = slices().find(|slice| slice.length == SHARED);
+        (
+            copied.map_or(self.bytes.len(), |slice| slice.start as usize),
+            shared.map_or(self.shared.0.len(), |slice| slice.start as usize),
+        )
     }
 }
 

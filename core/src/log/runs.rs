@@ -89,12 +89,12 @@ impl Runs {
 mod tests {
     use super::*;
     use crate::change::Change;
-    use crate::log::segment::{Picks, Segment};
+    use crate::log::segment::{Matches, Segment};
 
     fn run(revision: Revision) -> Run {
         let changes = [(revision, Change::put("k", "v"))];
         let segment = Segment::new(0, changes.into_iter().collect());
-        Run::new(&segment, Picks::from(0..1))
+        Run::new(&segment, Matches::from(0..1))
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   Segment   Arc<Records>   r7 a │ r8 b │ r8 c │ r9 a      immutable while it is shared
-//!   Run       Arc + picks      ·      r8 b   r8 c             the records that one watcher matched
+//!   Run       Arc + matches      ·      r8 b   r8 c             the records that one watcher matched
 //! ```
 //!
 //! A segment holds whole transactions, so a run holds all of its watcher's matches for each of its revisions. A
@@ -12,7 +12,7 @@
 //! segment can be reused instead of freed.
 
 mod copies;
-mod picks;
+mod matches;
 mod shared_runs;
 
 use std::ops::Range;
@@ -24,7 +24,7 @@ use crate::log::records::{Record, Records};
 use crate::options::Filter;
 use crate::selector::{Part, Selector};
 pub(crate) use copies::Copies;
-pub(crate) use picks::{Picking, Picks};
+pub(crate) use matches::{Matches, MatchesBuilder};
 pub(crate) use shared_runs::{Selections, SharedRuns};
 
 /// The number of events gathered into one segment, unless one transaction is larger.
@@ -90,7 +90,7 @@ impl Segment {
     pub(crate) fn select(&self, filter: Filter, selector: &Selector, skip: usize) -> Option<Run> {
         let records = &*self.records;
         self.pick(records.spans(skip).filter(|span| {
-            let (key, kind) = records.head(&records[span.start as usize]);
+            let (key, kind) = records.key_and_kind(&records[span.start as usize]);
             filter.passes(kind) && selector.matches(key)
         }))
     }
@@ -115,14 +115,14 @@ impl Segment {
             for key in parts.iter().map(Part::start) {
                 hashes.for_each_candidate(records, key, |nth| {
                     cost += 1;
-                    let (own, kind) = records.head(&records[nth]);
+                    let (own, kind) = records.key_and_kind(&records[nth]);
                     if nth >= skip && filter.passes(kind) && own == key {
                         found.push(nth as u32);
                     }
                 });
             }
             found.sort_unstable();
-            let run = Picks::from_sorted(&found).map(|picks| Run::new(self, picks));
+            let run = Matches::from_sorted(&found).map(|matches| Run::new(self, matches));
             return (run, cost);
         }
         (self.select(filter, selector, skip), records.len())
@@ -130,9 +130,9 @@ impl Segment {
 
     /// The records of these spans, which ascend.
     fn pick(&self, mut spans: impl Iterator<Item = Range<u32>>) -> Option<Run> {
-        let mut picking = Picking::new(spans.next()?);
-        spans.for_each(|span| picking.add(span));
-        Some(Run::new(self, picking.share()))
+        let mut builder = MatchesBuilder::new(spans.next()?);
+        spans.for_each(|span| builder.add(span));
+        Some(Run::new(self, builder.share()))
     }
 }
 
@@ -140,7 +140,7 @@ impl Segment {
 #[derive(Clone, Debug)]
 pub(crate) struct Run {
     records: Arc<Records>,
-    picks: Picks,
+    matches: Matches,
 }
 
 /// A run is sparse if its segment is at least this many times larger.
@@ -152,15 +152,15 @@ pub(crate) const MIN_SHARED: usize = 8;
 
 impl Run {
     #[inline(always)]
-    pub(crate) fn new(segment: &Segment, picks: Picks) -> Self {
-        Self::from_records(&segment.records, picks)
+    pub(crate) fn new(segment: &Segment, matches: Matches) -> Self {
+        Self::from_records(&segment.records, matches)
     }
 
     #[inline(always)]
-    pub(crate) fn from_records(records: &Arc<Records>, picks: Picks) -> Self {
+    pub(crate) fn from_records(records: &Arc<Records>, matches: Matches) -> Self {
         Self {
             records: Arc::clone(records),
-            picks,
+            matches,
         }
     }
 
@@ -169,7 +169,7 @@ impl Run {
         let end = records.len() as u32;
         Self {
             records,
-            picks: Picks::Span { start: 0, end },
+            matches: Matches::Span { start: 0, end },
         }
     }
 
@@ -219,9 +219,9 @@ impl Run {
 
     /// The index in the segment of the nth record.
     pub(crate) fn position(&self, nth: usize) -> usize {
-        match &self.picks {
-            Picks::Span { start, .. } => *start as usize + nth,
-            Picks::List(list) => list[nth] as usize,
+        match &self.matches {
+            Matches::Span { start, .. } => *start as usize + nth,
+            Matches::List(list) => list[nth] as usize,
         }
     }
 
@@ -241,9 +241,9 @@ impl Run {
 
     /// The number of records.
     pub(crate) fn len(&self) -> usize {
-        match &self.picks {
-            Picks::Span { start, end } => (end - start) as usize,
-            Picks::List(list) => list.len(),
+        match &self.matches {
+            Matches::Span { start, end } => (end - start) as usize,
+            Matches::List(list) => list.len(),
         }
     }
 
@@ -268,15 +268,15 @@ impl Run {
 
     /// The records from the nth on, by reference.
     pub(crate) fn iter(&self, nth: usize) -> RunIter<'_> {
-        let picks = match &self.picks {
-            Picks::Span { start, end } => {
+        let matches = match &self.matches {
+            Matches::Span { start, end } => {
                 PicksIter::Span(self.records[*start as usize + nth..*end as usize].iter())
             }
-            Picks::List(list) => PicksIter::List(list[nth..].iter()),
+            Matches::List(list) => PicksIter::List(list[nth..].iter()),
         };
         RunIter {
             records: &self.records,
-            picks,
+            matches,
         }
     }
 
@@ -286,10 +286,10 @@ impl Run {
         if self.first() >= revision {
             return 0;
         }
-        match &self.picks {
-            Picks::Span { start, end } => self.records[*start as usize..*end as usize]
+        match &self.matches {
+            Matches::Span { start, end } => self.records[*start as usize..*end as usize]
                 .partition_point(|record| record.revision < revision),
-            Picks::List(list) => {
+            Matches::List(list) => {
                 list.partition_point(|&index| self.records[index as usize].revision < revision)
             }
         }
@@ -331,12 +331,12 @@ impl Run {
             return None;
         }
         if range.len() < self.len() {
-            self.picks = match self.picks {
-                Picks::Span { start, .. } => Picks::Span {
+            self.matches = match self.matches {
+                Matches::Span { start, .. } => Matches::Span {
                     start: start + range.start as u32,
                     end: start + range.end as u32,
                 },
-                Picks::List(list) => Picks::List(list[range].into()),
+                Matches::List(list) => Matches::List(list[range].into()),
             };
         }
         Some(self)
@@ -347,7 +347,7 @@ impl Run {
 #[derive(Clone, Debug)]
 pub(crate) struct RunIter<'a> {
     records: &'a Arc<Records>,
-    picks: PicksIter<'a>,
+    matches: PicksIter<'a>,
 }
 
 #[derive(Clone, Debug)]
@@ -360,7 +360,7 @@ impl<'a> Iterator for RunIter<'a> {
     type Item = (&'a Arc<Records>, &'a Record);
 
     fn next(&mut self) -> Option<Self::Item> {
-        let record = match &mut self.picks {
+        let record = match &mut self.matches {
             PicksIter::Span(records) => records.next()?,
             PicksIter::List(list) => &self.records[*list.next()? as usize],
         };
@@ -385,19 +385,19 @@ mod tests {
 
     #[test]
     fn picks_stay_a_span_while_adjacent() {
-        let mut picking = Picking::new(1..2);
-        picking.add(2..3);
-        assert_eq!(picking.share(), Picks::from(1..3));
-        picking.add(4..5);
-        picking.add(5..6);
-        let run = Run::new(&segment(&[1, 2, 3, 4, 5, 6, 7], 0), picking.share());
+        let mut builder = MatchesBuilder::new(1..2);
+        builder.add(2..3);
+        assert_eq!(builder.share(), Matches::from(1..3));
+        builder.add(4..5);
+        builder.add(5..6);
+        let run = Run::new(&segment(&[1, 2, 3, 4, 5, 6, 7], 0), builder.share());
         assert_eq!(revisions(&run), [2, 3, 5, 6]);
     }
 
     #[test]
     fn slice_keeps_the_order_and_count_before_counts_lower_revisions() {
         let segment = segment(&[1, 2, 2, 3, 5], 0);
-        let run = Run::new(&segment, Picks::from(0..5));
+        let run = Run::new(&segment, Matches::from(0..5));
         assert_eq!(
             [0, 1, 2, 3, 9].map(|revision| run.count_before(revision)),
             [0, 0, 1, 3, 5]
@@ -409,11 +409,11 @@ mod tests {
     #[test]
     fn sparse_run_of_a_large_segment_is_detached() {
         let segment = segment(&[1, 2, 3, 4, 5, 6, 7, 8, 9, 10], 8 * 1024);
-        let few = Run::new(&segment, Picks::from(3..4)).detach_if_sparse(usize::MAX);
+        let few = Run::new(&segment, Matches::from(3..4)).detach_if_sparse(usize::MAX);
         assert!(!Arc::ptr_eq(&few.records, &segment.records));
         assert_eq!(revisions(&few), [4]);
         assert!(few.bytes() < segment.bytes() / 8);
-        let many = Run::new(&segment, Picks::from(3..6)).detach_if_sparse(usize::MAX);
+        let many = Run::new(&segment, Matches::from(3..6)).detach_if_sparse(usize::MAX);
         assert!(Arc::ptr_eq(&many.records, &segment.records));
         assert_eq!(many.bytes(), segment.bytes());
     }
@@ -427,7 +427,7 @@ mod tests {
                 .collect();
             let run = Run::new(
                 &segment(&revisions, 0),
-                Picks::from(0..revisions.len() as u32),
+                Matches::from(0..revisions.len() as u32),
             );
             for nth in 0..revisions.len() {
                 let end = (nth..revisions.len()).find(|&next| revisions[next] > revisions[nth]);
@@ -440,7 +440,7 @@ mod tests {
     fn run_of_half_its_segment_or_more_is_shared_and_a_smaller_one_detached() {
         let segment = segment(&[1, 1, 1, 1, 1, 1, 1, 1], 1024);
         for (count, shared) in [(8, true), (4, true), (3, false)] {
-            let run = Run::new(&segment, Picks::from(0..count));
+            let run = Run::new(&segment, Matches::from(0..count));
             let run = Copies::default().detach_unless_dense(run, usize::MAX);
             assert_eq!(
                 Arc::ptr_eq(&run.records, &segment.records),
@@ -455,11 +455,11 @@ mod tests {
     fn large_copies_stop_at_the_size_of_their_segment() {
         let segment = segment(&[1; 100], 8 * 1024);
         let is_copied = |run: Run| !Arc::ptr_eq(&run.records, &segment.records);
-        let run = |count| Run::new(&segment, Picks::from(0..count));
+        let run = |count| Run::new(&segment, Matches::from(0..count));
         let capacity = 64 * 1024;
         let mut copies = Copies::new(&segment);
         let mut queue = |span| {
-            let run = Run::new(&segment, Picks::from(span));
+            let run = Run::new(&segment, Matches::from(span));
             is_copied(copies.detach_unless_dense(run, capacity))
         };
         assert_eq!((0..50).filter(|&nth| queue(nth..nth + 10)).count(), 10);

@@ -13,7 +13,7 @@ use crate::engine::scheduler::ModelledParker;
 use crate::id::WatcherId;
 use crate::log::history::{History, HistoryRead};
 use crate::log::runs::Runs;
-use crate::log::segment::{Copies, Picks, Run, Segment};
+use crate::log::segment::{Copies, Matches, Run, Segment};
 use crate::options::{Filter, Overflow};
 use crate::registry::queue::{Queue, Taken, Unread};
 use crate::sync::wait::Waiter;
@@ -76,8 +76,8 @@ impl Shared {
             .write()
             .append(Some(&segment), last, &mut Vec::new());
         self.appended.store(last, SeqCst);
-        let picks = Picks::from(0..revisions.len() as u32);
-        let run = Run::new(&segment, picks);
+        let matches = Matches::from(0..revisions.len() as u32);
+        let run = Run::new(&segment, matches);
         let enqueued = self.queue.enqueue(run, &mut Copies::new(&segment));
         self.dispatched.store(last, SeqCst);
         if let Some(waiter) = enqueued.waiter {

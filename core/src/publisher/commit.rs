@@ -18,7 +18,7 @@ impl Publisher {
     ///
     /// **Use it only for a store in this process.** Across a network, a commit can take effect after its error, and
     /// after a mirror has read the store again. Such a store needs a revision of its own, and a
-    /// [`Committer`](https://docs.rs/kvwatch/latest/kvwatch/struct.Committer.html).
+    /// [`Committer`](https://docs.rs/kvwatch/latest/kvwatch/publishing/struct.Committer.html).
     ///
     /// If `commit` fails or panics, the store may have committed anyway, so the watchers of the keys in `changes` get a
     /// lag at once. If an earlier write is [in doubt](super::Permit#a-dropped-permit), all watchers get it. Run the steps
@@ -61,7 +61,7 @@ impl Publisher {
     ///
     /// The commit must block, so that no cancellation can come between it and the publish. In a task, call this
     /// method within `spawn_blocking`. For a commit that awaits, use a
-    /// [`Committer`](https://docs.rs/kvwatch/latest/kvwatch/struct.Committer.html):
+    /// [`Committer`](https://docs.rs/kvwatch/latest/kvwatch/publishing/struct.Committer.html):
     ///
     /// ```compile_fail,E0728
     /// # use kvwatch_core::{Change, Publisher};
@@ -114,7 +114,7 @@ impl Publisher {
 }
 
 /// The error returned by [`Publisher::commit`] and by
-/// [`Committer::commit`](https://docs.rs/kvwatch/latest/kvwatch/struct.Committer.html#method.commit).
+/// [`Committer::commit`](https://docs.rs/kvwatch/latest/kvwatch/publishing/struct.Committer.html#method.commit).
 ///
 /// The store may have committed despite the error, so check before you retry. If it has committed, watchers get a lag
 /// in place of the changes, or end with an error.

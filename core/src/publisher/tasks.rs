@@ -13,7 +13,7 @@ use crate::sync::catch_panic;
 /// These methods suspend the task instead of blocking the thread. They need no runtime.
 ///
 /// If your store's commit blocks, call [`commit`](Self::commit) within `spawn_blocking`. If it awaits, use a
-/// [`Committer`](https://docs.rs/kvwatch/latest/kvwatch/struct.Committer.html).
+/// [`Committer`](https://docs.rs/kvwatch/latest/kvwatch/publishing/struct.Committer.html).
 ///
 /// ## Yielding
 ///

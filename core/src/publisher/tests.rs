@@ -6,7 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::*;
-use crate::woken::Woken;
+use crate::tests::Woken;
 use crate::{Builder, Change, RecvError};
 
 /// An executor may queue a woken task on the thread that wakes it, where no other thread takes it.

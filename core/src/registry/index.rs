@@ -11,14 +11,12 @@
 //! Equal parts share one [`PostingList`], so a key is looked up once, however many watchers it has.
 
 mod exact;
-pub(crate) mod parts;
 mod postings;
 mod prefix;
 mod range;
 mod rows;
 
 use crate::registry::index::exact::KeyTable;
-use crate::registry::index::parts::Parts;
 use crate::registry::index::postings::{Added, PostingList, PostingLists, Removed};
 use crate::registry::index::prefix::PrefixIndex;
 use crate::registry::index::range::RangeIndex;
@@ -226,12 +224,29 @@ impl Index {
     }
 }
 
+/// Gives access to the parts by slot. Keys are stored with the registrations, and not once more in
+/// each table of the index.
+pub(crate) trait Parts {
+    fn part(&self, slot: Slot) -> &Part;
+
+    /// The part's [hash](crate::registry::key_hash::KeyHasher::hash_of).
+    fn hash(&self, slot: Slot) -> u32;
+
+    /// The key of an exact part, or the bytes of a prefix.
+    fn bytes(&self, slot: Slot) -> &[u8] {
+        match self.part(slot) {
+            Part::Exact(bytes) | Part::Prefix(bytes) => bytes,
+            Part::Range(_) | Part::From(_) | Part::All => unreachable!("not in a key table"),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::Selector;
-    use crate::random::next;
     use crate::selector::inline_key::InlineKey;
+    use crate::tests::next_random;
 
     /// Parts with their hashes.
     type Hashed = Vec<(Part, u32)>;
@@ -256,15 +271,15 @@ mod tests {
     }
 
     fn bytes(state: &mut u64) -> Vec<u8> {
-        let length = next(state) % 5;
+        let length = next_random(state) % 5;
         (0..length)
-            .map(|_| [0, 1, b'a', 0xff][next(state) as usize % 4])
+            .map(|_| [0, 1, b'a', 0xff][next_random(state) as usize % 4])
             .collect()
     }
 
     fn selector(state: &mut u64) -> Selector {
         let (one, two) = (bytes(state), bytes(state));
-        match next(state) % 6 {
+        match next_random(state) % 6 {
             0 | 1 => Selector::exact(one),
             2 => Selector::prefix(one),
             3 if one < two => Selector::range(one..two),
@@ -321,7 +336,7 @@ mod tests {
         let parts = hashed(&hasher, any);
         let mut positions: Vec<Option<u32>> = vec![None; parts.len()];
         for round in 0..20_000 {
-            let slot = (next(&mut seed) % 400) as Slot;
+            let slot = (next_random(&mut seed) % 400) as Slot;
             let same = |part: &(Part, u32), positions: &[Option<u32>]| {
                 let pairs = parts.iter().zip(positions);
                 pairs

@@ -99,7 +99,7 @@ impl<T> IndexMut<Slot> for Slab<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::random::next;
+    use crate::tests::next_random;
 
     #[test]
     fn slab_is_cut_after_its_last_entry_when_a_crowd_leaves() {
@@ -128,7 +128,7 @@ mod tests {
         let mut taken = Vec::new();
         let mut seed = 1;
         for round in 0..100_000 {
-            let random = next(&mut seed) as usize;
+            let random = next_random(&mut seed) as usize;
             // Alternates between growing and shrinking.
             let comes = if round / 5_000 % 2 == 0 { 70 } else { 30 };
             if random % 100 < comes {

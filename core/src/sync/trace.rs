@@ -24,7 +24,7 @@ mod tests {
     use tracing::span::{Attributes, Id, Record};
     use tracing::{Event, Metadata, Subscriber};
 
-    use crate::woken::Woken;
+    use crate::tests::Woken;
     use crate::{Builder, Change, EndReason, RecvError, Watcher};
 
     /// The payload of a panic is user code too.

@@ -8,7 +8,7 @@ use super::{Closer, Watcher};
 use crate::batch::Batch;
 use crate::change::Revision;
 use crate::engine::catch_up::{CatchUp, HistoryCursor, Reading};
-use crate::engine::log_reads::{RETRY_PAUSE, ReplayJob, Task};
+use crate::engine::log_reads::{PollingTask, RETRY_PAUSE, ReplayJob};
 use crate::engine::scheduler::blocking::Awaited;
 use crate::engine::scheduler::receiving::{IdleTask, ReceiverState};
 use crate::error::{RecvError, RecvTimeoutError, TryRecvError};
@@ -96,7 +96,7 @@ impl Watcher {
                     return Err(RecvError::Closed(reason));
                 }
                 Taken::Unread(unread) => {
-                    return self.catch_up(unread, waker.map(|waker| Task { waker, spawn }));
+                    return self.catch_up(unread, waker.map(|waker| PollingTask { waker, spawn }));
                 }
             }
         }
@@ -104,7 +104,11 @@ impl Watcher {
 
     /// Fills `ready` with one step of the history or of the store's log.
     #[inline(never)]
-    fn catch_up(&mut self, unread: Unread, task: Option<Task<'_>>) -> Result<Filled, RecvError> {
+    fn catch_up(
+        &mut self,
+        unread: Unread,
+        task: Option<PollingTask<'_>>,
+    ) -> Result<Filled, RecvError> {
         let Closer {
             engine,
             queue,

@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
-use super::step::{Answer, Extent, Gathering, Keys, SHARED_EVENTS, Step, Wanted};
+use super::step::{Answer, Extent, Gathering, Keys, ReplayStep, SHARED_EVENTS, Wanted};
 use crate::change::Revision;
 use crate::log::history::STEP_BYTES;
 use crate::log::records::Records;
@@ -20,21 +20,21 @@ use crate::sync::wait::{WaitCell, Waiter, Wakes};
 #[derive(Debug, Default)]
 pub(crate) struct StepCache {
     pub(super) recent: Mutex<RecentSteps>,
-    pub(super) crowd: Mutex<Crowd>,
+    pub(super) planner: Mutex<ReadPlanner>,
     pub(super) tickets: Tickets,
     /// Whether the last read found the log unavailable. An outage is logged once.
     pub(super) is_unavailable: AtomicBool,
     /// Whether a job has returned this state to its caller.
-    pub(super) lingers: AtomicBool,
+    pub(super) is_kept_by_a_job: AtomicBool,
 }
 
 impl StepCache {
-    pub(super) fn find(&self, wanted: &Wanted) -> Option<Step> {
+    pub(super) fn find(&self, wanted: &Wanted) -> Option<ReplayStep> {
         self.recent.lock().find(wanted)
     }
 
     /// Like [`find`](Self::find), but joins the steps in which the watcher has few events.
-    pub(super) fn gather(&self, wanted: Wanted) -> Option<Step> {
+    pub(super) fn gather(&self, wanted: Wanted) -> Option<ReplayStep> {
         let mut gathering = Gathering::new(wanted);
         while let Some(step) = self.find(&gathering.wanted) {
             if let Some(complete) = gathering.add(&step) {
@@ -45,8 +45,8 @@ impl StepCache {
     }
 
     /// Keeps a step that was requested up to `to`. Returns it, or the same step from another thread.
-    pub(super) fn keep(&self, wanted: &Wanted, step: Step, to: Revision) -> Step {
-        let selectors = self.crowd.lock().measure(&step, to);
+    pub(super) fn keep(&self, wanted: &Wanted, step: ReplayStep, to: Revision) -> ReplayStep {
+        let selectors = self.planner.lock().measure(&step, to);
         let mut recent = self.recent.lock();
         // Races with another watcher's read of the same step. The first one is kept.
         let found = recent.find(wanted);
@@ -67,21 +67,21 @@ const SELECTORS: usize = 8;
 #[derive(Debug, Default)]
 pub(super) struct RecentSteps {
     /// Oldest first.
-    steps: VecDeque<Step>,
+    steps: VecDeque<ReplayStep>,
     bytes: usize,
     /// The last step for all keys that exceeded the capacity by itself. Reading it again would cost the most.
-    oversized: Option<Step>,
+    oversized: Option<ReplayStep>,
     /// Large steps that are not kept. Each is shared while a watcher holds it.
     held: Vec<(Extent, Weak<Records>)>,
 }
 
 impl RecentSteps {
-    pub(super) fn find(&self, wanted: &Wanted) -> Option<Step> {
+    pub(super) fn find(&self, wanted: &Wanted) -> Option<ReplayStep> {
         let held = || {
             let mut held = self.held.iter().filter(|(it, _)| it.answers(wanted));
             held.find_map(|(extent, records)| {
                 let records = records.upgrade()?;
-                Some(Step {
+                Some(ReplayStep {
                     extent: extent.clone(),
                     segment: Some(Segment::of_shared(records)),
                     order: None,
@@ -105,7 +105,7 @@ impl RecentSteps {
     }
 
     /// Keeps a step for a crowd with this many selectors. Returns the evicted steps.
-    pub(super) fn insert(&mut self, step: &Step, selectors: usize) -> Vec<Step> {
+    pub(super) fn insert(&mut self, step: &ReplayStep, selectors: usize) -> Vec<ReplayStep> {
         let capacity = BYTES * selectors.clamp(1, SELECTORS);
         let is_for_one = matches!(step.extent.keys, Keys::Own(_));
         if step.bytes() > capacity || step.is_large() && is_for_one {
@@ -126,7 +126,7 @@ impl RecentSteps {
         evicted
     }
 
-    fn share_while_held(&mut self, step: &Step) {
+    fn share_while_held(&mut self, step: &ReplayStep) {
         if let Some(segment) = step.segment.as_ref().filter(|_| step.is_large()) {
             self.held.retain(|(_, records)| records.strong_count() > 0);
             let records = Arc::downgrade(&segment.records);
@@ -144,9 +144,9 @@ const OWN_READS: u32 = 8;
 /// The choice between a read for one selector and a read for all keys.
 ///
 /// A read for all keys serves every watcher, but covers fewer revisions: a store can skip the keys that a single
-/// watcher does not want, or find them in an index. The crowd takes whichever needs fewer reads.
+/// watcher does not want, or find them in an index. The planner takes whichever needs fewer reads.
 #[derive(Debug)]
-pub(super) struct Crowd {
+pub(super) struct ReadPlanner {
     /// The hashes of the selectors, each with the time of its last read.
     selectors: HashMap<u64, Instant>,
     /// The number of revisions that the last read of each kind covered.
@@ -155,7 +155,7 @@ pub(super) struct Crowd {
     own_reads_in_a_row: u32,
 }
 
-impl Default for Crowd {
+impl Default for ReadPlanner {
     fn default() -> Self {
         Self {
             selectors: HashMap::new(),
@@ -166,7 +166,7 @@ impl Default for Crowd {
     }
 }
 
-impl Crowd {
+impl ReadPlanner {
     /// Notes that a watcher of this selector needs the log.
     pub(super) fn note(&mut self, selector: u64, now: Instant) {
         if self.selectors.len() < MAX_SELECTORS {
@@ -184,7 +184,7 @@ impl Crowd {
     }
 
     /// Learns from a step that was requested up to `to`. Returns the number of selectors.
-    pub(super) fn measure(&mut self, step: &Step, to: Revision) -> usize {
+    pub(super) fn measure(&mut self, step: &ReplayStep, to: Revision) -> usize {
         let (reach, own_reads) = match step.extent.keys {
             Keys::Own(_) => (
                 &mut self.own_reach,
@@ -235,7 +235,7 @@ impl Ticket {
     }
 
     /// Uses a step if it is the wanted one. Returns the next wanted revision, unless the ticket is answered.
-    fn offer(&self, step: &Step, wakes: &mut Wakes) -> Option<Revision> {
+    fn offer(&self, step: &ReplayStep, wakes: &mut Wakes) -> Option<Revision> {
         let mut gathering = self.gathering.lock();
         if step.extent.answers(&gathering.wanted)
             && let Some(complete) = gathering.add(step)
@@ -308,7 +308,7 @@ impl Tickets {
     }
 
     /// Offers a step to the queued tickets, and to the one that it was read for.
-    pub(super) fn hand_out(&self, step: &Step, served: Weak<Ticket>, wakes: &mut Wakes) {
+    pub(super) fn hand_out(&self, step: &ReplayStep, served: Weak<Ticket>, wakes: &mut Wakes) {
         // This may drop a ticket and its waker, which must not happen under the lock.
         let mut queue = mem::take(&mut self.0.lock().queue);
         queue.push_back((step.upto(), served));
@@ -355,9 +355,9 @@ mod tests {
         Keys::Own(Arc::new(Selector::exact(key)))
     }
 
-    fn step(keys: Keys, from: Revision, upto: Revision, bytes: usize) -> Step {
+    fn step(keys: Keys, from: Revision, upto: Revision, bytes: usize) -> ReplayStep {
         let records = [(upto, Change::put("k", vec![0; bytes]))];
-        Step {
+        ReplayStep {
             extent: Extent {
                 from,
                 upto,

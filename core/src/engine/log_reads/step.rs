@@ -60,7 +60,7 @@ impl Extent {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Step {
+pub(crate) struct ReplayStep {
     pub(super) extent: Extent,
     pub(super) segment: Option<Segment>,
     /// Spares each watcher of a crowd a pass over all records.
@@ -70,7 +70,7 @@ pub(crate) struct Step {
 /// The outcome of reading a step.
 #[derive(Debug)]
 pub(crate) enum Answer {
-    Step(Step),
+    Step(ReplayStep),
     Lost(Lagged),
     /// The source may have the step later.
     Unavailable,
@@ -85,7 +85,7 @@ impl Answer {
     }
 }
 
-impl Step {
+impl ReplayStep {
     /// Reads these keys from the first wanted revision, at most up to `to`.
     pub(super) fn read(
         source: &dyn Replay,
@@ -229,7 +229,7 @@ impl Gathering {
     }
 
     /// Adds the wanted step. Returns the watcher's next step, unless more can be gathered.
-    pub(super) fn add(&mut self, step: &Step) -> Option<Step> {
+    pub(super) fn add(&mut self, step: &ReplayStep) -> Option<ReplayStep> {
         let Wanted {
             selector, missing, ..
         } = &self.wanted;
@@ -256,8 +256,8 @@ impl Gathering {
     }
 
     /// Takes the gathered steps as one, if there are any.
-    pub(super) fn finish(&mut self) -> Option<Step> {
-        (mem::take(&mut self.steps) > 0).then(|| Step {
+    pub(super) fn finish(&mut self) -> Option<ReplayStep> {
+        (mem::take(&mut self.steps) > 0).then(|| ReplayStep {
             extent: Extent {
                 from: self.from,
                 upto: self.wanted.missing.first - 1,

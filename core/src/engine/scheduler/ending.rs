@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use super::{FailOnPanic, Scheduler, StepOutcome};
 use crate::end::EndReason;
 use crate::engine::deferred::Deferred;
-use crate::engine::scratch::DispatchState;
+use crate::engine::pipeline::DispatchState;
 use crate::sync::trace::emit;
 
 impl Scheduler {

@@ -11,7 +11,7 @@ use std::thread;
 pub(crate) struct Spinners(AtomicUsize);
 
 /// One thread's right to spin.
-pub(crate) struct Permit<'a>(&'a Spinners);
+pub(crate) struct SpinPermit<'a>(&'a Spinners);
 
 impl Spinners {
     pub(crate) fn new() -> Self {
@@ -26,15 +26,15 @@ impl Spinners {
         Self(AtomicUsize::new(cores / 2))
     }
 
-    pub(crate) fn begin(&self) -> Option<Permit<'_>> {
+    pub(crate) fn begin(&self) -> Option<SpinPermit<'_>> {
         let begun = self
             .0
             .fetch_update(Relaxed, Relaxed, |free| free.checked_sub(1));
-        begun.ok().map(|_| Permit(self))
+        begun.ok().map(|_| SpinPermit(self))
     }
 }
 
-impl Drop for Permit<'_> {
+impl Drop for SpinPermit<'_> {
     fn drop(&mut self) {
         self.0.0.fetch_add(1, Relaxed);
     }

@@ -17,7 +17,7 @@ use crate::change::Revision;
 use crate::log::key_hashes::KeyHashes;
 use crate::log::key_order::KeyOrder;
 use crate::log::records::{Record, Records};
-use crate::log::segment::{Picks, Run};
+use crate::log::segment::{Matches, Run};
 use crate::options::Filter;
 use crate::selector::Selector;
 
@@ -204,7 +204,7 @@ impl BlockIndex {
             for position in own.iter_mut() {
                 *position = index_in_segment(*position);
             }
-            Picks::from_sorted(own).map(|picks| Run::from_records(records, picks))
+            Matches::from_sorted(own).map(|matches| Run::from_records(records, matches))
         });
         Some(runs.collect())
     }

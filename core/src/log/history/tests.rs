@@ -2,7 +2,7 @@ use super::*;
 use crate::change::Change;
 use crate::log::gap::Repair;
 use crate::log::records::Records;
-use crate::random;
+use crate::tests::next_random;
 
 fn segment(revisions: &[Revision]) -> Segment {
     let changes = revisions
@@ -81,7 +81,7 @@ fn history_is_bounded_exactly_and_by_whole_transactions() {
 #[test]
 fn history_keeps_what_a_list_of_transactions_would() {
     let mut state = 7;
-    let mut below = |bound: u64| (random::next(&mut state) % bound) as usize;
+    let mut below = |bound: u64| (next_random(&mut state) % bound) as usize;
     for (max_events, max_bytes) in [(1, usize::MAX), (50, 9_000), (usize::MAX, 9_000), (64, 0)] {
         let mut history = History::new(max_events, max_bytes, 0);
         let mut kept: VecDeque<(Revision, usize, usize)> = VecDeque::new();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use foldhash::HashMap;
 
-use super::{Picks, Run, Segment};
+use super::{Matches, Run, Segment};
 
 /// Copies runs out of a segment while it is dispatched, so that queues do not keep the whole segment in memory.
 ///
@@ -16,7 +16,7 @@ pub(crate) struct Copies {
     /// Watchers of the same keys are mostly dispatched one after the other, so this finds most copies.
     last: Option<Copied>,
     /// The copies that are [worth sharing](Run::is_worth_sharing), whatever the order of their watchers.
-    large: Option<HashMap<Picks, Run>>,
+    large: Option<HashMap<Matches, Run>>,
 }
 
 #[derive(Debug)]
@@ -43,7 +43,7 @@ impl Copies {
         let copy = run.detach();
         if run.is_worth_sharing() {
             let large = self.large.get_or_insert_default();
-            large.insert(run.picks.clone(), copy.clone());
+            large.insert(run.matches.clone(), copy.clone());
         }
         self.last = Some(Copied {
             original: run,
@@ -86,10 +86,10 @@ impl Copies {
         if !Arc::ptr_eq(&original.records, &run.records) {
             return None;
         }
-        // The key alone does not decide: a filter, a late start or a full queue changes the picks.
-        if original.picks == run.picks {
+        // The key alone does not decide: a filter, a late start or a full queue changes the matches.
+        if original.matches == run.matches {
             return Some(copy);
         }
-        self.large.as_ref()?.get(&run.picks)
+        self.large.as_ref()?.get(&run.matches)
     }
 }

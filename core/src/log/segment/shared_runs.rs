@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 
 use foldhash::HashMap;
 
-use super::{Picks, Run};
+use super::{Matches, Run};
 use crate::log::records::Records;
 use crate::sync::Mutex;
 
@@ -42,7 +42,7 @@ pub(crate) struct Selections(Arc<Mutex<Table>>);
 #[derive(Debug, Default)]
 struct Table {
     /// The records that watchers have picked, each with their copy while a watcher holds one.
-    known: HashMap<Picks, Weak<Records>>,
+    known: HashMap<Matches, Weak<Records>>,
     /// The records of all copies. Beyond the segment's own, sharing it takes less memory.
     charged: usize,
     /// The watchers that have left since unused entries were last removed.
@@ -54,13 +54,13 @@ impl Selections {
     /// All copies share one budget.
     pub(crate) fn share(&self, mut run: Run, max_bytes: usize) -> Run {
         let mut table = self.0.lock();
-        if let Some((picks, copy)) = table.known.get_key_value(&run.picks) {
+        if let Some((matches, copy)) = table.known.get_key_value(&run.matches) {
             if let Some(copy) = copy.upgrade() {
                 return Run::whole(copy);
             }
-            run.picks = picks.clone();
+            run.matches = matches.clone();
         } else {
-            table.known.insert(run.picks.clone(), Weak::new());
+            table.known.insert(run.matches.clone(), Weak::new());
         }
         drop(table);
         if !run.is_sparse(max_bytes) || !self.charge(&run) {
@@ -69,7 +69,7 @@ impl Selections {
         // Races with other readers of the same records. Each thread may make a copy, and later readers get the last one.
         let copy = run.detach();
         let records = Arc::downgrade(&copy.records);
-        self.0.lock().known.insert(run.picks.clone(), records);
+        self.0.lock().known.insert(run.matches.clone(), records);
         copy
     }
 
@@ -90,7 +90,7 @@ impl Drop for Selections {
         if 2 * table.departures >= table.known.len() {
             table.departures = 0;
             let known = &mut table.known;
-            known.retain(|picks, copy| copy.strong_count() > 0 || picks.is_shared());
+            known.retain(|matches, copy| copy.strong_count() > 0 || matches.is_shared());
             known.shrink_to_fit();
         }
     }

@@ -13,7 +13,7 @@ use crate::{
     TryRecvError, WaitError, WatchOptions,
 };
 
-/// A store's log, which must not be read once the store was put back.
+/// A store's log, which must not be read once the store was restored.
 struct Restored(CheckedArc<AtomicBool>);
 
 impl Replay for Restored {

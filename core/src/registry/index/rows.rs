@@ -220,13 +220,13 @@ impl Rows {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::random;
+    use crate::tests::next_random;
 
     /// Few homes, so that rows are displaced, also past the end of the table.
     #[test]
     fn rows_equal_a_list_while_they_come_and_go() {
         let mut state = 1_u64;
-        let mut next = |bound: u64| random::next(&mut state) % bound;
+        let mut next = |bound: u64| next_random(&mut state) % bound;
         let (mut rows, mut list) = (Rows::default(), Vec::new());
         for round in 0..60_000_u32 {
             // Grows to some hundreds of rows and shrinks to few, several times.

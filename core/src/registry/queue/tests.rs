@@ -4,12 +4,15 @@ use super::*;
 use crate::change::Change;
 use crate::lagged::LagReason;
 use crate::log::gap::Repair;
-use crate::log::segment::{Picks, Segment};
+use crate::log::segment::{Matches, Segment};
 
 fn run(revisions: std::ops::Range<Revision>) -> Run {
     let events = revisions.clone().count() as u32;
     let changes = revisions.map(|revision| (revision, Change::put("k", "v")));
-    Run::new(&Segment::new(0, changes.collect()), Picks::from(0..events))
+    Run::new(
+        &Segment::new(0, changes.collect()),
+        Matches::from(0..events),
+    )
 }
 
 #[test]
@@ -20,7 +23,7 @@ fn small_neighbours_do_not_fill_the_default_bytes() {
         for nth in 0..256 {
             let revisions = nth * events..(nth + 1) * events;
             let changes = revisions.map(|it| (it, Change::put("sym/12345", "12345678")));
-            let run = Run::new(&Segment::new(0, changes.collect()), Picks::from(0..1));
+            let run = Run::new(&Segment::new(0, changes.collect()), Matches::from(0..1));
             assert_eq!(
                 queue.enqueue(run, &mut Copies::default()).queued,
                 1,
@@ -40,7 +43,7 @@ fn long_segment(first: Revision) -> Segment {
 fn dispatch(segment: &Segment, queues: &[Queue]) -> Vec<Run> {
     let mut copies = Copies::new(segment);
     let queue_run = |queue: &Queue| {
-        queue.enqueue(Run::new(segment, Picks::from(0..3)), &mut copies);
+        queue.enqueue(Run::new(segment, Matches::from(0..3)), &mut copies);
         queue.state.lock().runs.back().unwrap().clone()
     };
     queues.iter().map(queue_run).collect()
@@ -87,7 +90,7 @@ fn neighbours_with_other_records_get_their_own_copy() {
 /// One transaction that exceeds the default bytes, and a run of more than half of it.
 fn large_run(revision: Revision) -> Run {
     let changes = (0..1_000).map(|_| (revision, Change::put("k", vec![0; 2_000])));
-    Run::new(&Segment::new(0, changes.collect()), Picks::from(0..600))
+    Run::new(&Segment::new(0, changes.collect()), Matches::from(0..600))
 }
 
 #[test]

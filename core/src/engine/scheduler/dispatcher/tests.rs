@@ -11,7 +11,7 @@ use futures::executor::block_on;
 use super::*;
 use crate::engine::Engine;
 use crate::engine::scheduler::parker::Mode;
-use crate::woken::Woken;
+use crate::tests::Woken;
 use crate::{Builder, Change, EndReason, Hub, Publisher, Revision, WaitError, Watcher};
 
 const LONG: Duration = Duration::from_secs(60);

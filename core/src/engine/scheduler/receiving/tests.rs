@@ -6,7 +6,7 @@ use std::{iter, thread};
 
 use super::*;
 use crate::sync::virtual_time;
-use crate::woken::Woken;
+use crate::tests::Woken;
 use crate::{Builder, Change, Dispatcher, Hub, Overflow, Publisher, WatchOptions, Watcher};
 
 struct Store {

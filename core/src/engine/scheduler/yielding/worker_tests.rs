@@ -16,7 +16,7 @@ use crate::engine::Engine;
 use crate::engine::deferred::Deferred;
 use crate::engine::scheduler::parker::Mode;
 use crate::sync::virtual_time;
-use crate::woken::Woken;
+use crate::tests::Woken;
 use crate::{Builder, Change, Dispatcher, Hub, Publisher};
 
 const HANG: Duration = Duration::from_secs(60);

@@ -1,4 +1,4 @@
-//! The watchers that lose events if their queue overflows.
+//! The limit on bursts, which protects the watchers that lose events if their queue overflows.
 
 use std::collections::BTreeMap;
 
@@ -7,14 +7,14 @@ use crate::options::Overflow;
 use crate::registry::queue::Queue;
 
 #[derive(Debug)]
-pub(crate) struct Fragile {
+pub(crate) struct BurstLimit {
     /// Whether the history is long enough to catch up from after a burst.
     can_catch_up: bool,
     /// The number of these watchers, by their [`tolerance`].
     by_tolerance: BTreeMap<u32, usize>,
 }
 
-impl Fragile {
+impl BurstLimit {
     pub(crate) fn new(can_catch_up: bool) -> Self {
         Self {
             can_catch_up,

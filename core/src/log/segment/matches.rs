@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 /// The records of a segment that a run holds. Adjacent records need no allocation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Picks {
+pub(crate) enum Matches {
     Span { start: u32, end: u32 },
     List(Arc<[u32]>),
 }
 
-impl Picks {
-    /// Picks these indexes, which must be distinct. `None` if there are none.
+impl Matches {
+    /// Holds these indexes, which must be distinct. `None` if there are none.
     pub(crate) fn from_sorted(indexes: &[u32]) -> Option<Self> {
         let span = *indexes.first()?..*indexes.last()? + 1;
         if span.len() == indexes.len() {
@@ -26,20 +26,20 @@ impl Picks {
     }
 }
 
-impl From<Range<u32>> for Picks {
+impl From<Range<u32>> for Matches {
     fn from(Range { start, end }: Range<u32>) -> Self {
         Self::Span { start, end }
     }
 }
 
-/// Collects picks in growing order.
+/// Collects matches in growing order.
 #[derive(Debug)]
-pub(crate) enum Picking {
-    Finished(Picks),
+pub(crate) enum MatchesBuilder {
+    Finished(Matches),
     Growing(Vec<u32>),
 }
 
-impl Picking {
+impl MatchesBuilder {
     pub(crate) fn new(span: Range<u32>) -> Self {
         Self::Finished(span.into())
     }
@@ -47,7 +47,7 @@ impl Picking {
     /// Adds the records of `span`, which must follow all earlier ones.
     pub(crate) fn add(&mut self, span: Range<u32>) {
         match self {
-            Self::Finished(Picks::Span { end, .. }) if span.start == *end => *end = span.end,
+            Self::Finished(Matches::Span { end, .. }) if span.start == *end => *end = span.end,
             Self::Finished(_) => {
                 // Most lists stay this short, and then never grow.
                 let mut list = Vec::with_capacity(8);
@@ -62,21 +62,21 @@ impl Picking {
     /// Appends the picked indexes to `indexes`.
     pub(crate) fn append_to(&self, indexes: &mut Vec<u32>) {
         match self {
-            Self::Finished(Picks::Span { start, end }) => indexes.extend(*start..*end),
-            Self::Finished(Picks::List(list)) => indexes.extend_from_slice(list),
+            Self::Finished(Matches::Span { start, end }) => indexes.extend(*start..*end),
+            Self::Finished(Matches::List(list)) => indexes.extend_from_slice(list),
             Self::Growing(list) => indexes.extend_from_slice(list),
         }
     }
 
-    /// The picks so far. The results of all calls share one list.
+    /// The matches so far. The results of all calls share one list.
     #[inline(always)]
-    pub(crate) fn share(&mut self) -> Picks {
+    pub(crate) fn share(&mut self) -> Matches {
         match self {
-            Self::Finished(picks) => picks.clone(),
+            Self::Finished(matches) => matches.clone(),
             Self::Growing(list) => {
-                let picks = Picks::List(list[..].into());
-                *self = Self::Finished(picks.clone());
-                picks
+                let matches = Matches::List(list[..].into());
+                *self = Self::Finished(matches.clone());
+                matches
             }
         }
     }
