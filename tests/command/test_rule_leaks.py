@@ -148,6 +148,27 @@ class SqliteTenantTest(Tenants, tracker.Sqlite):
         self.serve_as_meant("grant cards.id=token.sub", replacing="grant boards.id=cards.board")
         self.assertEqual(len(self.rows("boards", "1")), 2)
 
+    def test_another_column_replaces_no_tenant(self):
+        self.create_tenants()
+        mine = ["grant cards.id=token.sub", "key boards="]
+        self.assertIn("if across tenant", self.refused(*mine, "grant boards.id=cards.board and boards.owner=cards.tenant"))
+        self.serve_rules(*mine, "grant boards.id=cards.board and boards.tenant=cards.tenant")
+        self.assertEqual(self.rows("boards", "1"), ["boards/1,1"])
+
+    def test_a_last_tenant_alone_needs_an_edit(self):
+        self.commit(
+            "CREATE TABLE boards(slug text, tenant integer, PRIMARY KEY(slug, tenant))",
+            "CREATE TABLE cards(id integer PRIMARY KEY, board text, tenant integer, FOREIGN KEY(board, tenant) REFERENCES boards)",
+        )
+        self.assertIn("`grant cards.tenant=token.org if across board`", self.refused("grant cards.tenant=token.org"))
+        self.explain(["grant cards.tenant=token.org if across board"])
+
+    def test_an_alias_names_the_next_check(self):
+        self.create_tenants()
+        rules = ["grant cards.id=token.sub", "alias feed=cards", "where cards.tag=a", "grant feed.board=token.board"]
+        self.assertIn("then checks parts of keys", self.explain(rules, status=1))
+        self.assertIn("part of the foreign key", self.explain([*rules, "where feed.tag=a"], status=1))
+
     def test_comparing_only_the_tenant_starts(self):
         self.create_tenants()
         self.explain([*BOARDS, "grant cards.tenant=boards.tenant"])

@@ -55,7 +55,7 @@ impl Planner<'_> {
         }
         let text = format!(
             "without a test of the `where` of `{original}`, `{names}` would serve the rows that it hides. Choose one edit. \
-             The next start then checks the children of `{original}`"
+             The next start then checks parts of keys, and the children of `{original}`"
         );
         Some(Leak::new(&first.label, text, edits))
     }

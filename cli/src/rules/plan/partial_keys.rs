@@ -99,7 +99,8 @@ impl Planner<'_> {
             let is_exact = has_whole_key || is_own_key || self.identifies_row(source);
             for (key, (own, referenced)) in self.earlier_columns(source.table, other) {
                 let is_compared = source.columns.iter().any(|(name, _)| name == own);
-                if !is_compared && (key.table.eq_ignore_ascii_case(table) || !is_exact) {
+                // In the referenced table, only the referenced column is the tenant: `projects.home=members.tenant` scopes nothing.
+                if key.table.eq_ignore_ascii_case(table) || (!is_compared && !is_exact) {
                     let holder = &self.policy.tables[source.table].original;
                     scopes.push((referenced.clone(), describe(holder, other, key)));
                 }
