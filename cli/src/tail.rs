@@ -41,6 +41,9 @@ pub(crate) async fn run(args: Tail, stop: Stop) -> Result<(), Error> {
         let reason = format!("the output is closed or /dev/null, so {flag} would skip changes");
         return Err(format!("{reason}: send the output to a file or a pipe").into());
     }
+    if resumes {
+        tokio::spawn(reader::explain_long_wait());
+    }
     let keeper = RefCell::new(Keeper::open(position, Effect::Synced(stdout::sync))?);
     let is_terminal = io::stdout().is_terminal();
     let out = BufWriter::with_capacity(64 << 10, io::stdout());

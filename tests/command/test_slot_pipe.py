@@ -69,6 +69,13 @@ class PipeTest(SlotTest):
             eventually(lambda: not self.slot("active"))
         self.assertEqual(self.count_waiting(), 0)
 
+    def test_full_pipe_is_explained(self):
+        self.execute("UPDATE events SET body = repeat('x', 20000)")
+        tail, pipe = self.tail_into_pipe("--once")
+        tail.says("waiting, because the reader")
+        self.assertEqual(pipe.read().count(b'"put"'), 200)
+        self.assertEqual(tail.wait(), 0)
+
     def test_reader_that_takes_all_and_leaves_confirms(self):
         for nth in range(10):
             tail, pipe = self.tail_into_pipe("--once")

@@ -1,6 +1,5 @@
 //! The wait for the reader of a pipe. No line counts as delivered while it is still in the pipe.
 
-use std::mem;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -14,13 +13,23 @@ const SHORTEST_PAUSE: Duration = Duration::from_millis(1);
 const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 
 /// A parent that reads only after `tail` has exited would wait for ever, so `tail` explains a wait of this length.
-const EXPLAIN_AFTER: Duration = Duration::from_secs(5);
+const EXPLAIN_AFTER_SECONDS: u32 = 5;
+
+/// Says once that the pipe has stayed unread. It needs a task of its own, because a full pipe blocks the thread that prints.
+pub(super) async fn explain_long_wait() {
+    let mut checks = 0;
+    while checks <= EXPLAIN_AFTER_SECONDS {
+        sleep(Duration::from_secs(1)).await;
+        let has_unread = stdout::has_unread().unwrap_or(false);
+        checks = if has_unread { checks + 1 } else { 0 };
+    }
+    say("waiting, because the reader of the pipe has not read all lines");
+}
 
 #[derive(Default)]
 pub(super) struct Reader {
     /// The time of the newest lines, until the reader has read them.
     awaited_since: Option<Instant>,
-    has_explained: bool,
 }
 
 impl Reader {
@@ -41,9 +50,6 @@ impl Reader {
         if !stdout::has_unread().map_err(Error::output)? {
             self.awaited_since = None;
             return Ok(None);
-        }
-        if waited >= EXPLAIN_AFTER && !mem::replace(&mut self.has_explained, true) {
-            say("waiting, because the reader of the pipe has not read all lines");
         }
         // The pause grows, so that an idle reader costs little CPU time.
         Ok(Some((waited / 10).clamp(SHORTEST_PAUSE, LONGEST_PAUSE)))
