@@ -71,6 +71,29 @@ class TracingTest(SlotTest):
         self.execute("ALTER TABLE users RENAME label TO title; ALTER TABLE users DROP name")
         self.assertIn("several names", self.refusal("--columns=users=title:=name"))
 
+    def test_secret_stays_hidden_beyond_a_settled_column(self):
+        self.execute("ALTER TABLE users ADD age int, ADD tax text DEFAULT 'yyy'; GRANT SELECT(tax) ON users TO reader")
+        self.after_insert("ALTER TABLE users DROP ssn; ALTER TABLE users RENAME tax TO ssn", "ALTER TABLE users ADD city text")
+        self.execute("GRANT SELECT(city) ON users TO reader")
+        flags = self.printed_flags(url=self.reader, ssn="tax", city="")
+        self.assertEqual(self.printed_flags("--columns=users=name,masked,ssn,city", url=self.url, ssn="tax", city=""), flags)
+        self.assertEqual(self.rows(*flags, url=self.reader), [{"id": 1, "name": "ada", "masked": "xxx", "ssn": "yyy"}])
+
+    def test_choice_among_lost_names_needs_all_rights(self):
+        self.after_insert(MASK, "ALTER TABLE users RENAME ssn TO tax; ALTER TABLE users ADD city text")
+        self.assertEqual(self.drain("--columns=users=tax:=ssn", url=self.reader, status=1), [])
+        self.assertIn("may read all columns", self.messages)
+        self.assertEqual(self.rows("--columns=users=tax:=masked"), [{"id": 1, "tax": "xxx"}])
+
+    def test_new_default_beside_unlisted_migrations_has_a_remedy(self):
+        self.kvwatch("install", self.url, "--slot=mail", "--state", "--columns=users=name,masked")
+        self.drain(url=self.reader)
+        self.execute("INSERT INTO users VALUES(1, 0, 'ada', 'hidden', 'xxx')")
+        self.execute("ALTER TABLE users ALTER masked SET DEFAULT '', DROP ssn, ADD token text")
+        flags = self.printed_flags(url=self.reader)
+        self.assertEqual(self.printed_flags("--columns=users=name,masked", url=self.url), flags)
+        self.assertEqual(self.rows(*flags, url=self.reader), [{"id": 1, "name": "ada", "masked": "xxx"}])
+
     def test_leftover_word_discards_no_value(self):
         self.after_insert(RETYPE, "ALTER TABLE users DROP ssn")
         self.assertEqual(self.drain("--columns=users=name:=", status=1), [])

@@ -182,7 +182,8 @@ impl Slot {
     /// Says what a [chosen column](crate::Watched::table_columns) was called in earlier changes, or with `None` that it is new.
     ///
     /// Without this, a consumer stops before a change that lacks the column, unless the catalog proves either. A former name
-    /// needs the right to read all columns. Call it for each name that the column has had.
+    /// needs the right to read all columns, unless it is the only vanished name in a place that the column can have had.
+    /// Call it for each name that the column has had.
     ///
     /// # Errors
     /// [`Invalid`](Error::Invalid) if `table` is not the name of a table.

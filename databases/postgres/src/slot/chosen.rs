@@ -227,16 +227,16 @@ fn by_former_name(
     if access.has_column(names[position]) && (pair.is_some() || may_be_elsewhere) {
         return Place::Contested;
     }
-    // The user's word settles a doubt if no other name fits. It then names today's column, which the role may read.
-    if fits(doubt, position) && !rivals.iter().any(|rival| fits(doubt, *rival)) {
-        return Place::At(position);
-    }
-    // With a rival, either name may have belonged to another column at that time.
-    if !rivals.is_empty() {
+    // With a rival, either name may have belonged to another column at that time, unless only this one fits a doubt.
+    let settles = fits(doubt, position) && !rivals.iter().any(|rival| fits(doubt, *rival));
+    if !settles && !rivals.is_empty() {
         return Place::Contested;
     }
-    // The catalog no longer has the rights to a dropped column, so the role must be able to read all columns.
-    if access.hides_nothing() {
+    // The catalog no longer has the rights to a dropped column, so the role must be able to read all columns. Otherwise, no other
+    // lost name may fit: after `DROP ssn`, `RENAME masked TO ssn` and `RENAME ssn TO tax`, the true `tax:=ssn` would find the secret.
+    let is_lost = |other: &usize| fits(doubt, *other) && !access.has_column(names[*other]);
+    let mut lost = (0..names.len()).filter(is_lost);
+    if access.hides_nothing() || (settles && lost.all(|other| other == position)) {
         Place::At(position)
     } else {
         Place::Hidden

@@ -10,6 +10,7 @@
 //! - The column has a pair, and another column of the change has its name, as after `DROP ssn` and `RENAME masked TO ssn`.
 //! - The column has no pair, a dropped or hidden column is among the candidates, and the names have changed. On PostgreSQL 15.20,
 //!   a change of type renews the `xmin` of all later columns, so even a column that was dropped years ago becomes a candidate.
+//! - The column has no pair, and the change has its name beyond a settled column, as after `DROP ssn`, `RENAME masked TO ssn` and `ADD city`.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -72,7 +73,8 @@ pub(super) fn identify<'a>(
                 .extend(paired.map(|column| column.map_or(Identity::ByName, Identity::Certain)));
         } else {
             let candidates = candidates.into_values().collect();
-            doubts.extend(find_doubts(open, identities.len(), candidates, shows));
+            let start = identities.len();
+            doubts.extend(find_doubts(names, open, start, candidates, shows));
             identities.extend(open.iter().map(|_| Identity::ByName));
         }
         identities.extend(anchor.map(Identity::Certain));
@@ -90,15 +92,19 @@ pub(super) fn identify<'a>(
     (identities, doubts)
 }
 
-/// Finds the shown `candidates` that are in doubt among the `open` names, which begin at position `start` of the change.
+/// Finds the shown `candidates` that are in doubt among the `open` names, which begin at position `start` of the change's `names`.
 fn find_doubts(
+    names: &[&str],
     open: &[&str],
     start: usize,
     mut candidates: Vec<Candidate<'_>>,
     shows: impl Fn(&CurrentColumn) -> bool,
 ) -> Doubts {
     let mut doubts = Doubts::new();
-    if candidates.iter().all(|column| column.is_some_and(&shows)) {
+    // A namesake outside these names is another column, which may be a secret.
+    let is_elsewhere = |name: &str| names.contains(&name) && !open.contains(&name);
+    let is_safe = |column: &CurrentColumn| shows(column) && !is_elsewhere(&column.name);
+    if candidates.iter().all(|column| column.is_some_and(is_safe)) {
         return doubts;
     }
     // The stream may or may not have a generated or unpublished column.

@@ -88,13 +88,11 @@ impl Relation {
             return Err(self.ask_for_names(grant, &names, |number| doubts.contains_key(&number)));
         }
         let mut shown = self.place_chosen(grant, &names, &identities, &doubts)?;
-        let mut positions = Vec::from_iter(shown.iter().map(|(position, _)| *position));
         let mut others = self.shown_by_name(grant, &names, &identities, todays_key.as_deref());
-        others.retain(|position| !positions.contains(position));
+        others.retain(|position| shown.iter().all(|(placed, _)| placed != position));
         shown.extend(others.iter().map(|position| (*position, names[*position])));
         shown.sort_unstable();
-        positions.extend(others);
-        positions.sort_unstable();
+        let mut positions = Vec::from_iter(shown.iter().map(|(position, _)| *position));
         positions.dedup();
         let (key, key_kind) = self.require_shown_key(key, grant, &positions)?;
         let shown = shown.into_iter().map(|(position, name)| Shown {
@@ -227,9 +225,11 @@ impl Relation {
     ) -> Error {
         let mut items = Vec::new();
         for column in grant.access.stored() {
-            if is_unclear(column.number) {
+            let is_shown = grant.access.shows(column, grant.chosen);
+            // A column that the change lacks could cause the next stop.
+            if is_unclear(column.number) || (is_shown && !names.contains(&&*column.name)) {
                 items.push(format!("{}:=OLD_NAME", column.name));
-            } else if grant.access.shows(column, grant.chosen) {
+            } else if is_shown {
                 items.push(column.name.clone());
             }
         }
@@ -262,7 +262,7 @@ impl Relation {
         if let Some(hidden) = key.iter().find(|position| !shown.contains(position)) {
             return Err(self.unfit(format!(
                 "the key of its earlier changes has column {:?}, which is hidden now: choose it too, or consume those without a choice of columns, \
-                 as a role that may read all of them",
+                 as a role that may read all of them. If the table has a list, clear it for that run with `install --columns 'TABLE=*'`",
                 self.columns[*hidden].name
             )));
         }
