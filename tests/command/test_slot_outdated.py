@@ -1,5 +1,6 @@
 """The checks of a job after a migration: `status --slot`, `--once` and `/readyz`."""
 
+import itertools
 import json
 import re
 import shlex
@@ -427,6 +428,45 @@ class ListTest(OutdatedTest):
         self.assertIn("--columns public.events=id,old --load", self.refusal(CHOICE))
         self.run_printed(self.refusal(CHOICE))
         self.assertNotIn("secret", str(self.drain("--columns=events=id,old")))
+
+    def test_printed_list_keeps_a_renamed_column(self):
+        for old, new, state in [("body", "text", ["--state"]), ("text", "title", [])]:
+            self.kvwatch("remove", self.url, "--slot=mail")
+            self.list_columns(f"--columns=events={old}", *state)
+            self.drain(f"--columns=events={old}")
+            tail = self.tail(self.url, "--slot=mail", f"--columns=events={old}")
+            self.execute(f"ALTER TABLE events RENAME {old} TO {new}; UPDATE events SET {new} = 'new' WHERE id = 1")
+            said = tail.says("waiting, because .*`")[0]
+            tail.kill()
+            self.assertRegex(said, f"the same --columns.* --columns public.events=id,{new}")
+            self.run_printed(said)
+            self.assertEqual(self.drain(f"--columns=events=id,{new}")[0]["row"], {"id": 1, new: "new"})
+            self.probe()
+            eventually(lambda: not self.slot("active"))
+
+    def test_cleared_list_shows_the_whole_backlog(self):
+        """The recipe of postgres-slots.md, for each of its three occasions."""
+        occasions = [
+            ("DROP body", "id"),
+            ("DROP body, ADD text text", "text"),
+            ("DROP CONSTRAINT docs_pkey, ADD PRIMARY KEY(body)", "body"),
+        ]
+        for (migration, after), has_state in itertools.product(occasions, [True, False]):
+            self.kvwatch("remove", self.url, "--slot=mail")
+            self.execute("DROP TABLE IF EXISTS docs; CREATE TABLE docs(id int PRIMARY KEY, body text, ssn text)")
+            self.list_columns("--columns=docs=body", *["--state"] * has_state)
+            self.drain("--columns=docs=body")
+            self.execute(f"INSERT INTO docs VALUES(1, 'ada', 'secret'); ALTER TABLE docs {migration}")
+            self.assert_stops("would show column")
+
+            self.list_columns("--columns=docs=*")
+            # For a new key, that `install` has ordered a load.
+            lines = self.drain(status=int(has_state and "KEY" not in migration))
+            self.assertEqual([line["row"] for line in lines if line["type"] == "put"], [{"id": 1, "body": "ada", "ssn": "secret"}])
+            self.list_columns(f"--columns=docs={after}", *["--load=docs"] * has_state)
+            self.assertNotIn("secret", str(self.drain(f"--columns=docs={after}")))
+            self.probe()
+            eventually(lambda: not self.slot("active"))
 
     def test_no_printed_list_has_a_reused_name(self):
         for listed, printed in [([], "id"), ([CHOICE], "id,old")]:

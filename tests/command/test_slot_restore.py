@@ -63,6 +63,16 @@ class RestoreTest(SlotTest):
         self.assertEqual(self.last_row(CHOICE), {"id": 1, "body": "bob"})
         self.probe()
 
+    def test_consumer_prints_no_reused_name(self):
+        self.install_state(CHOICE)
+        self.move()
+        self.execute("ALTER TABLE events RENAME body TO old; ALTER TABLE events RENAME ssn TO body")
+        self.run_printed(self.probe(status=1))
+        self.assertEqual(self.drain(CHOICE, status=1), [])
+        self.assertRegex(self.messages, "needs --columns again.*events=A,B --load")
+        self.run_printed(self.messages.replace("A,B", "old"))
+        self.assertEqual(self.last_row("--columns=events=old"), {"id": 1, "old": "bob"})
+
     def test_columns_with_the_repair_cost_one_load(self):
         self.install_state(CHOICE)
         self.move()

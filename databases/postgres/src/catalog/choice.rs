@@ -47,7 +47,7 @@ impl Columns {
         ))
     }
 
-    pub(super) fn required(&self) -> &[String] {
+    pub(crate) fn required(&self) -> &[String] {
         match self {
             Self::Exactly(names) => names,
             Self::All | Self::AtMost(_) => &[],

@@ -54,6 +54,15 @@ impl Difference {
     }
 }
 
+/// The advice for a table with an empty list. It names no column, because nothing tells whether a secret has taken a chosen name.
+pub(super) fn ask_for_list(table: &Name, slot: impl Display, load_flags: &str) -> String {
+    format!(
+        "needs --columns again, because a restore or pg_upgrade has ended its list. The consumer stops until you run \
+         `kvwatch install URL --slot {slot} --columns {}=A,B{load_flags}` with the columns that it may show",
+        for_shell(table)
+    )
+}
+
 /// The flags of `install` that load a table, after a space.
 pub(super) fn load_flags(table: &Name, is_renamed: bool) -> String {
     if is_renamed {

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::access::{Access, CurrentColumn, Subject};
-use super::difference::{Difference, columns_flag, load_flags};
+use super::difference::{Difference, ask_for_list, columns_flag, load_flags};
 use super::state::{Publication, SlotName, State};
 use crate::catalog::choice::Columns;
 use crate::catalog::name::Name;
@@ -105,6 +105,18 @@ impl Expected {
             return Ok(());
         }
 
+        let stop = |reason: String| {
+            let table = table.name.to_string();
+            Err(Error::Table { table, reason })
+        };
+        if list.is_some_and(BTreeSet::is_empty) {
+            let advice = ask_for_list(table.name, slot, &self.load_flags);
+            return stop(format!("it {advice}"));
+        }
+        // Each chosen name existed when the consumer connected.
+        let is_lost = |name: &String| !access.has_column(name);
+        let has_lost_name = table.chosen.required().iter().any(is_lost);
+        let readable = Vec::from_iter(missing.iter().copied().filter(|column| column.is_shown()));
         let trusted = self.trusted(&shown);
         // A grant follows its column, and no choice hides the primary key.
         let is_usurper = |column: &&CurrentColumn| {
@@ -114,7 +126,7 @@ impl Expected {
         {
             shown.retain(|column| !is_usurper(column));
             // The command keeps a listed column under its new name.
-            shown.extend(missing.iter().filter(|column| column.is_shown()));
+            shown.extend(readable);
             format!(
                 "the consumer would show column {name:?}, which may be a secret that has taken a chosen name. This command leaves \
                  it out, so add the name only if it is no secret. Give the consumer the same --columns, and run"
@@ -123,6 +135,11 @@ impl Expected {
             format!(
                 "the consumer would show column {name:?}, which the slot's list lacks. Hide it with the consumer's --columns or \
                  grants, or if it is no secret, run"
+            )
+        } else if has_lost_name && let Some(&CurrentColumn { name, .. }) = readable.first() {
+            shown.extend(readable);
+            format!(
+                "a listed column is now called {name:?}. Give the consumer the same --columns, and run"
             )
         } else if let Some(CurrentColumn { name, .. }) = missing.first() {
             format!(
@@ -141,10 +158,8 @@ impl Expected {
             load = "";
         }
         let columns = columns_flag(table.name, &names);
-        Err(Error::Table {
-            table: table.name.to_string(),
-            reason: format!("{cause} `kvwatch install URL --slot {slot} {columns}{load}`"),
-        })
+        let command = format!("kvwatch install URL --slot {slot} {columns}{load}");
+        stop(format!("{cause} `{command}`"))
     }
 
     /// If a recorded column may have lost its name to a secret, returns the columns that certainly are no such secret.
