@@ -274,11 +274,8 @@ pub(super) async fn find_chosen(
     // The last list would replace the others, whose values a slot never delivers again.
     plan.require_single_lists()?;
     let mut chosen = Vec::new();
-    for (table, choice) in describe_for_slot(db, &plan.tables)
-        .await?
-        .into_iter()
-        .zip(&plan.tables)
-    {
+    let tables = describe_for_slot(db, &plan.tables).await?;
+    for (table, choice) in tables.into_iter().zip(&plan.tables) {
         let is_its_parent = |member: &&Member| member.partitions.contains(&table.oid);
         if let Some(parent) = publication.members.iter().find(is_its_parent) {
             return Err(table.unfit(format!(

@@ -16,6 +16,9 @@ use crate::error::Error;
 use crate::plan::Plan;
 use crate::warning::warn_once;
 
+/// The oid and the name of a table.
+type Named<'a> = (&'a u32, &'a Name);
+
 /// All that decides which columns of a table a consumer gets.
 pub(super) struct Grant<'a> {
     pub(super) access: &'a Access,
@@ -67,12 +70,9 @@ impl Rights {
         for (oid, name) in &rights.members {
             rights.require_own_list(*oid, name)?;
         }
-        let subjects = rights.member_subjects();
-        for (access, subject) in Access::read(db, &subjects, slot)
-            .await?
-            .iter()
-            .zip(&subjects)
-        {
+        let subjects = rights.subjects(&rights.members);
+        let read = Access::read(db, &subjects, slot).await?;
+        for (access, subject) in read.iter().zip(&subjects) {
             access.check(subject.name)?;
             rights.check_shown(access, subject)?;
         }
@@ -97,7 +97,7 @@ impl Rights {
         db: &mut Connection,
         narrowed: &[u32],
     ) -> Result<(), Error> {
-        let mut subjects = self.member_subjects();
+        let mut subjects = self.subjects(&self.members);
         subjects
             .retain(|subject| narrowed.contains(&subject.oid) && *subject.chosen == Columns::All);
         // This runs each second, so a consumer whose lists are in order must not wait for a round trip.
@@ -146,22 +146,12 @@ impl Rights {
             let mut wanted = BTreeMap::new();
             if !self.covered.is_empty() {
                 // One snapshot needs a second read, as in a backlog. Any other table may come next, so this read is the last.
-                wanted.extend(
-                    self.members
-                        .iter()
-                        .filter(|(oid, _)| !self.covered.contains(oid)),
-                );
+                let members = self.members.iter();
+                wanted.extend(members.filter(|(oid, _)| !self.covered.contains(oid)));
             }
-            wanted.extend(
-                self.tables
-                    .iter()
-                    .filter(|(oid, _)| !self.current.contains_key(oid)),
-            );
-            let subjects = Vec::from_iter(
-                wanted
-                    .into_iter()
-                    .map(|(oid, name)| self.subject(*oid, name)),
-            );
+            let tables = self.tables.iter();
+            wanted.extend(tables.filter(|(oid, _)| !self.current.contains_key(oid)));
+            let subjects = self.subjects(wanted);
             let oids = Vec::from_iter(subjects.iter().map(|subject| subject.oid));
             let read = Access::read(db, &subjects, &self.slot).await?;
             for (oid, access) in oids.iter().zip(&read) {
@@ -182,12 +172,9 @@ impl Rights {
         })
     }
 
-    fn member_subjects(&self) -> Vec<Subject<'_>> {
-        Vec::from_iter(
-            self.members
-                .iter()
-                .map(|(oid, name)| self.subject(*oid, name)),
-        )
+    fn subjects<'a>(&'a self, tables: impl IntoIterator<Item = Named<'a>>) -> Vec<Subject<'a>> {
+        let subject = |(oid, name): Named<'a>| self.subject(*oid, name);
+        tables.into_iter().map(subject).collect()
     }
 
     fn subject<'a>(&'a self, oid: u32, name: &'a Name) -> Subject<'a> {
@@ -261,12 +248,8 @@ fn installed_names(publication: &Publication) -> Vec<(u32, Name)> {
     };
     let mut names = Vec::new();
     for member in &publication.members {
-        names.extend(
-            record
-                .tables
-                .get(&member.membership)
-                .map(|name| (member.oid, name)),
-        );
+        let name = record.tables.get(&member.membership);
+        names.extend(name.map(|name| (member.oid, name)));
     }
     for (oid, former) in &record.former_names {
         names.extend(former.iter().map(|name| (*oid, name)));
