@@ -149,17 +149,20 @@ impl Expected {
         } else {
             "the consumer has --columns or column grants, so a slot with a state needs a list of its columns. Run".to_owned()
         };
-        let mut names = Vec::from_iter(shown.iter().map(|column| &*column.name));
-        let is_inherited = |column: &&CurrentColumn| self.inherited.contains(&column.number);
-        let mut load = &*self.load_flags;
-        if shows_all {
-            names = vec!["*"];
-        } else if shown.iter().all(is_inherited) {
-            load = "";
-        }
-        let columns = columns_flag(table.name, &names);
-        let command = format!("kvwatch install URL --slot {slot} {columns}{load}");
+        let flags = self.install_flags(table.name, &shown, shows_all);
+        let command = format!("kvwatch install URL --slot {slot} {flags}");
         stop(format!("{cause} `{command}`"))
+    }
+
+    /// The flags that record the `shown` columns, or clear the list.
+    fn install_flags(&self, table: &Name, shown: &[&CurrentColumn], shows_all: bool) -> String {
+        if shows_all {
+            return columns_flag(table, &["*"]) + &self.load_flags;
+        }
+        let names = Vec::from_iter(shown.iter().map(|column| &*column.name));
+        let is_inherited = |column: &&CurrentColumn| self.inherited.contains(&column.number);
+        let needs_load = !shown.iter().all(is_inherited);
+        columns_flag(table, &names) + if needs_load { &self.load_flags } else { "" }
     }
 
     /// If a recorded column may have lost its name to a secret, returns the columns that certainly are no such secret.
