@@ -1,20 +1,20 @@
 //! Commits that await, run in order and published by one task.
 
-use std::task::{Context, Poll, Waker};
-use std::mem;
-use std::collections::BTreeMap;
 use std::any::Any;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::future::poll_fn;
+use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 use std::thread;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use futures_core::future::BoxFuture;
 use futures_channel::oneshot;
+use futures_core::future::BoxFuture;
+use parking_lot::Mutex;
 
 use kvwatch_core::{
     Change, CommitError, EndReason, Entries, Hub, PublishErrorKind, Publisher, Revision,
@@ -219,12 +219,7 @@ where
     T: Fn() -> S,
     S: Future,
 {
-    fn new(
-        publisher: Publisher,
-        queue: Arc<Queue<E>>,
-        read_revision: F,
-        timer: T,
-    ) -> Self {
+    fn new(publisher: Publisher, queue: Arc<Queue<E>>, read_revision: F, timer: T) -> Self {
         Self {
             publisher,
             queue: ClearOnDrop(queue),

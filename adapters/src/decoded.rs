@@ -31,8 +31,8 @@
 use std::fmt;
 use std::task::{Context, Poll, ready};
 
-use crate::receives::{EVENTS_PER_POLL, next_poll_reads_history};
 use crate::receives::ReceiveState;
+use crate::receives::{EVENTS_PER_POLL, next_poll_reads_history};
 use crate::{Bookmark, Event, PrevValue, RecvError, Watcher};
 
 /// An event with its decoded value.

@@ -2,8 +2,8 @@
 //! helpers for consumers.
 
 pub use kvwatch_core::{
-    BStr, Batch, Bytes, EventKind, Revision, BatchIter, Closer, EventRef, Filter, Iter, Overflow, PrevValue, Reached, SelectorPart,
-    Transaction, TryIter, Unwatched, Waited, WatcherId,
+    BStr, Batch, BatchIter, Bytes, Closer, EventKind, EventRef, Filter, Iter, Overflow, PrevValue,
+    Reached, Revision, SelectorPart, Transaction, TryIter, Unwatched, Waited, WatcherId,
 };
 
 pub use crate::backoff::Backoff;

@@ -59,6 +59,39 @@ impl Builder {
         Self::default()
     }
 
+    /// Builds an engine, and starts a thread for its dispatcher. The thread ends with the publisher.
+    ///
+    /// If the program forks, for example with the `daemonize` crate, call this after the fork. A forked
+    /// child has a copy of the engine but not its thread, so calls may hang there. Starting a program
+    /// with [`Command`](std::process::Command) is safe.
+    ///
+    /// ```
+    /// # use kvwatch_core::Builder;
+    /// # use std::time::Duration;
+    /// let (mut publisher, _hub) = Builder::new().spawn()?;
+    /// publisher.close(Duration::from_secs(5))?; // The thread has ended.
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// The errors of [`build`](Self::build), plus [`ThreadName`](BuildError::ThreadName) and
+    /// [`Spawn`](BuildError::Spawn).
+    pub fn spawn(self) -> Result<(Publisher, Hub), BuildError> {
+        let name = self.thread_name.clone();
+        if name.contains('\0') {
+            return Err(BuildError::ThreadName { given: name });
+        }
+        let (publisher, hub, dispatcher) = self.build()?;
+        // The thread counts as running from now on. Otherwise a shutdown that comes before it starts
+        // would call the wakers, of which one may block.
+        hub.engine.scheduler.expect_thread();
+        let thread = thread::Builder::new()
+            .name(name)
+            .spawn(|| dispatcher.run())
+            .map_err(BuildError::Spawn)?;
+        Ok((publisher.with_thread(thread), hub))
+    }
+
     /// Sets the maximum number of events in the history. Default: 65,536.
     ///
     /// Slow watchers and watches from past revisions read the history. It always keeps the newest
@@ -190,10 +223,10 @@ impl Builder {
         self
     }
 
-    /// Sets the last revision that the store has committed. Default: 0.
+    /// Sets the store's *last committed* revision, unlike [`WatchOptions::start_revision`](crate::WatchOptions::start_revision),
+    /// which sets the first one to deliver. Default: 0.
     ///
-    /// This is the last commit, whereas [`WatchOptions::start_revision`](crate::WatchOptions::start_revision) is
-    /// the first revision to deliver. The next transaction gets a higher revision. Revisions up to `last_committed`
+    /// The next transaction gets a higher revision. Revisions up to `last_committed`
     /// count as compacted, unless a [`Replay`](crate::Replay) source has them.
     ///
     /// ```
@@ -468,39 +501,6 @@ impl Builder {
             Hub::new(Arc::clone(&engine)),
             Dispatcher::new(engine),
         ))
-    }
-
-    /// Builds an engine, and starts a thread for its dispatcher. The thread ends with the publisher.
-    ///
-    /// If the program forks, for example with the `daemonize` crate, call this after the fork. A forked
-    /// child has a copy of the engine but not its thread, so calls may hang there. Starting a program
-    /// with [`Command`](std::process::Command) is safe.
-    ///
-    /// ```
-    /// # use kvwatch_core::Builder;
-    /// # use std::time::Duration;
-    /// let (mut publisher, _hub) = Builder::new().spawn()?;
-    /// publisher.close(Duration::from_secs(5))?; // The thread has ended.
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    ///
-    /// # Errors
-    /// The errors of [`build`](Self::build), plus [`ThreadName`](BuildError::ThreadName) and
-    /// [`Spawn`](BuildError::Spawn).
-    pub fn spawn(self) -> Result<(Publisher, Hub), BuildError> {
-        let name = self.thread_name.clone();
-        if name.contains('\0') {
-            return Err(BuildError::ThreadName { given: name });
-        }
-        let (publisher, hub, dispatcher) = self.build()?;
-        // The thread counts as running from now on. Otherwise a shutdown that comes before it starts
-        // would call the wakers, of which one may block.
-        hub.engine.scheduler.expect_thread();
-        let thread = thread::Builder::new()
-            .name(name)
-            .spawn(|| dispatcher.run())
-            .map_err(BuildError::Spawn)?;
-        Ok((publisher.with_thread(thread), hub))
     }
 }
 

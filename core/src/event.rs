@@ -20,6 +20,30 @@ use crate::log::segment::Run;
 
 /// A change with its revision, as received from a watcher.
 ///
+/// Keys and values are [`BStr`]s. They need not be UTF-8, but compare and print like strings, and dereference to `[u8]`.
+/// [`str::from_utf8`] gives you text, and [`str::parse`] then gives you a number. For a message, `to_string` replaces
+/// invalid UTF-8 with U+FFFD instead of failing.
+///
+/// ```
+/// # use kvwatch_core as kvwatch;
+/// use kvwatch::{Builder, Change, EventKind};
+///
+/// let (mut publisher, hub) = Builder::new().spawn()?;
+/// let mut watcher = hub.watch("app/port")?;
+/// publisher.publish(Change::put("app/port", "80"))?;
+/// let event = watcher.recv()?;
+/// assert_eq!((event.revision(), event.kind()), (1, EventKind::Put));
+/// let key: &str = str::from_utf8(event.key())?;
+/// let value = event.value().ok_or("the key was deleted")?;
+/// let port: u16 = str::from_utf8(value)?.parse()?;
+/// assert_eq!((key, port), ("app/port", 80));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+///
+/// # Keeping an event
+///
+/// An event stays valid after its watcher, its hub and the engine are gone.
+///
 /// An event is a 16-byte handle, and cloning it increments one reference count. It shares an allocation with up to
 /// 255 neighbouring events, or with a whole larger transaction, and keeps that allocation alive.
 ///
@@ -31,24 +55,6 @@ use crate::log::segment::Run;
 ///
 /// For long-term storage, keep [`key_bytes`](Self::key_bytes) and [`value_bytes`](Self::value_bytes),
 /// or [`to_change`](Self::to_change), and drop the event.
-///
-/// Keys and values are [`BStr`]s. They need not be UTF-8, but compare and print like strings, and
-/// dereference to `[u8]`.
-///
-/// An event stays valid after its watcher, its hub and the engine are gone.
-///
-/// ```
-/// # use kvwatch_core as kvwatch;
-/// use kvwatch::{Builder, Change, EventKind};
-///
-/// let (mut publisher, hub) = Builder::new().spawn()?;
-/// let mut watcher = hub.watch("app/port")?;
-/// publisher.publish(Change::put("app/port", "80"))?;
-/// let event = watcher.recv()?;
-/// assert_eq!((event.revision(), event.kind()), (1, EventKind::Put));
-/// assert_eq!((event.key(), event.value().unwrap()), ("app/port".into(), "80".into()));
-/// # Ok::<(), Box<dyn std::error::Error>>(())
-/// ```
 #[derive(Clone)]
 pub struct Event {
     records: Arc<Records>,

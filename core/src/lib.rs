@@ -1,8 +1,8 @@
 //! The engine of [kvwatch](https://docs.rs/kvwatch): watches for any key-value store or replicated state
 //! machine.
 //!
-//! Most programs use the crate `kvwatch`, which re-exports everything here. Use this crate to build an
-//! adapter.
+//! This crate is the engine. Programs use the crate `kvwatch`, which re-exports it, and adds the toolkit around it:
+//! mirrors, sources and subscriptions, and the adapters for async runtimes.
 //!
 //! ```
 //! use kvwatch_core::{Builder, Change, Selector};
@@ -21,8 +21,8 @@
 //! An event passes these files, in this order. The code calls the publisher's queue the *ingress*.
 //!
 //! ```text
-//!  Publisher        publisher/publish.rs
-//!    │              engine/sender.rs      capacity, interest, claim; engine/chunk.rs for transactions
+//!  Publisher        publisher/publish.rs  capacity, claim, send; engine/chunk.rs for transactions
+//!    │              engine/sequencer.rs   who numbers, and which writes are in doubt or unpublished
 //!    ▼              registry/interest.rs  does any watcher want the key?
 //!  ingress          engine/ingress.rs     batches of records (log/records.rs), bounded
 //!    ▼              engine/scheduler.rs   which thread dispatches, and which one wakes
@@ -32,9 +32,12 @@
 //!  registry         registry.rs           which watchers match: registry/index.rs
 //!    ▼
 //!  queue            registry/queue.rs     runs of records (log/runs.rs), bounded
-//!    ▼              engine/receiver.rs    engine/catch_up.rs reads the history, or the store's log
+//!    ▼              watcher/receive.rs    engine/catch_up.rs reads the history, or the store's log
 //!  Watcher          watcher.rs            delivers an Event (event.rs) or a Batch (batch.rs)
 //! ```
+//!
+//! Revisions that never reach the engine take the same path as a *gap*. `publisher/gaps.rs` reports it, and `log/gap.rs`
+//! says what each watcher sees of it.
 //!
 //! Imports point one way: the public types use `engine`, which uses `event`, `registry` and `log`, which use
 //! plain data (`change`, `selector`, `options`, `error`, ..) and `sync`. A watcher's queue is in `registry`,

@@ -113,9 +113,11 @@ impl WatchOptions {
         Self::default()
     }
 
-    /// Sets the first revision to deliver. The watch includes this revision, whereas
-    /// [`Builder::start_revision`](crate::Builder::start_revision) is the store's last commit. Past revisions come from
-    /// the history. For a future revision, the watcher delivers nothing below it. Revision 0 is treated as 1.
+    /// Sets the *first delivered* revision, unlike [`Builder::start_revision`](crate::Builder::start_revision), which sets
+    /// the store's last commit.
+    ///
+    /// Past revisions come from the history. For a future revision, the watcher delivers nothing below it. Revision 0 is
+    /// treated as 1.
     ///
     /// By default, a watch delivers the changes published after its registration.
     ///

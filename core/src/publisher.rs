@@ -42,13 +42,17 @@ pub use without_waiting::Lossy;
 ///
 /// Most stores need one row of this table:
 ///
-/// | to publish | from a thread | from an async task |
+/// | your store | from a thread | from an async task |
 /// | --- | --- | --- |
-/// | one change | [`publish`](Self::publish) | [`publish_async`](Self::publish_async) |
-/// | several changes atomically | [`publish_transaction`](Self::publish_transaction) | [`publish_transaction_async`](Self::publish_transaction_async) |
-/// | a commit that can fail, in a store of this process without revisions | [`commit`](Self::commit) | [`commit`](Self::commit) within `spawn_blocking` |
-/// | transactions that the store numbers itself | [`publish_transactions`](Self::publish_transactions) | [`publish_transactions_async`](Self::publish_transactions_async) |
-/// | any of these from borrowed keys and values | [`draft`](Self::draft) | [`draft`](Self::draft) |
+/// | has no revisions, and changes one key | [`publish`](Self::publish) | [`publish_async`](Self::publish_async) |
+/// | has no revisions, and changes several keys atomically | [`publish_transaction`](Self::publish_transaction) | [`publish_transaction_async`](Self::publish_transaction_async) |
+/// | has no revisions, is in this process, and can fail to commit | [`commit`](Self::commit) | [`commit`](Self::commit) within `spawn_blocking` |
+/// | numbers its commits, as a Raft log does | [`publish_transactions`](Self::publish_transactions) | [`publish_transactions_async`](Self::publish_transactions_async) |
+/// | has installed a snapshot | [`resync`](Self::resync) | [`resync_async`](Self::resync_async) |
+/// | lends its keys and values as slices | [`draft`](Self::draft) | [`draft`](Self::draft) |
+/// | must know before its commit that the publish will not wait | [`reserve`](Self::reserve) | [`reserve_async`](Self::reserve_async) |
+/// | would rather fail than wait | [`try_publish`](Self::try_publish), [`publish_timeout`](Self::publish_timeout) | [`try_publish`](Self::try_publish) |
+/// | would rather give watchers a lag than wait | [`publish_lossy`](Self::publish_lossy) and its variants | the same |
 ///
 /// ```
 /// # use kvwatch_core as kvwatch;
@@ -65,16 +69,13 @@ pub use without_waiting::Lossy;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// # Backpressure
+/// # Waiting for capacity
 ///
 /// Published changes wait in [the publisher's queue](crate::Builder::ingress_capacity) until they are *dispatched*:
 /// added to the history and to the queues of the matching watchers. Slow watchers never delay a publish. If
-/// dispatching falls behind, the publisher's queue fills up, and the methods above wait for capacity.
-///
-/// To avoid or limit that wait, call [`try_publish`](Self::try_publish) or [`publish_timeout`](Self::publish_timeout).
-/// For a transaction, call [`try_reserve`](Self::try_reserve) or [`reserve_timeout`](Self::reserve_timeout) before the
-/// store commits, and publish through the [`Permit`]. The [lossy](Self::publish_lossy) variants drop the changes instead of waiting, and
-/// report a lag to every watcher.
+/// dispatching falls behind, the publisher's queue fills up, and a publish waits for capacity. To limit that wait for a
+/// transaction, call [`try_reserve`](Self::try_reserve) or [`reserve_timeout`](Self::reserve_timeout) before the store
+/// commits, and publish through the [`Permit`].
 ///
 /// **If a publish fails and the engine was to assign its revision, watchers are not told.** Retry it before you publish
 /// any later change, or watchers miss the commit without a lag. The engine does remember a failed publish under the

@@ -39,9 +39,11 @@ impl Publisher {
         self.publish_one(change, WaitPolicy::Block)
     }
 
-    /// Publishes these changes in order as one transaction, under one revision. The engine assigns that
-    /// revision: to use your store's own revisions, call [`publish_transactions`](Self::publish_transactions).
-    /// An empty transaction also uses a revision. Waits for capacity like [`publish`](Self::publish).
+    /// Publishes *one* transaction that the engine numbers, unlike [`publish_transactions`](Self::publish_transactions),
+    /// which takes your store's own revisions.
+    ///
+    /// The changes keep their order, and share one revision. An empty transaction also uses a revision. Waits for
+    /// capacity like [`publish`](Self::publish).
     ///
     /// To limit the wait, [reserve](Self::try_reserve) capacity first.
     ///
@@ -66,10 +68,10 @@ impl Publisher {
         self.publish_changes(changes, WaitPolicy::Block)
     }
 
-    /// Publishes several transactions under store-assigned revisions, and returns the last revision.
+    /// Publishes *any number* of transactions under your store's own revisions, unlike
+    /// [`publish_transaction`](Self::publish_transaction), which lets the engine number one.
     ///
-    /// You number each transaction here, whereas [`publish_transaction`](Self::publish_transaction) lets the engine
-    /// assign the revision. Revisions must increase, and a transaction may be empty. The call takes one place in the
+    /// Returns the last revision. Revisions must increase, and a transaction may be empty. The call takes one place in the
     /// publisher's queue, but watchers see separate transactions. Waits for capacity like [`publish`](Self::publish).
     ///
     /// If the last published revision is 40 and the call starts at 43, watchers get a lag for 41 and 42, unless
