@@ -206,7 +206,7 @@ const GRACE: (u32, Duration) = (10, Duration::from_micros(100));
 /// Reads for tasks that must not block, such as those of a server.
 ///
 /// A task queues a ticket and sleeps. One job per engine serves the tickets, and gives each step to every ticket
-/// that it answers. It serves the rearmost ticket first, which then matches up the others on its way. A crowd thus
+/// that it answers. It serves the rearmost ticket first, which then picks up the others on its way. A crowd thus
 /// moves through the log together, wherever its watchers start.
 pub struct ReplayJob {
     engine: Arc<Engine>,
