@@ -13,8 +13,8 @@ use crate::error::{PublishErrorKind, RecvError, TryRecvError};
 use crate::hub::Hub;
 use crate::publisher::Publisher;
 use crate::selector::Selector;
-pub use crate::sync::wait::{Listener, WakerList, wake_tasks};
 use crate::sync::wait::{Waiter, Wakes};
+pub use crate::sync::wait::{WakerList, WakerListener, wake_tasks};
 use crate::watcher::{Closer, Watcher};
 
 #[doc(hidden)]

@@ -98,7 +98,7 @@ pub use error::{
 };
 pub use event::{Event, EventRef};
 #[doc(hidden)]
-pub use hidden::{Listener, Numbering, ReplayJob, WakerList, wake_tasks};
+pub use hidden::{Numbering, ReplayJob, WakerList, WakerListener, wake_tasks};
 pub use hub::{Hub, Waited};
 pub use id::WatcherId;
 pub use lagged::{LagReason, Lagged};

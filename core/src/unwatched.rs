@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use crate::engine::Engine;
-use crate::sync::wait::Listener;
+use crate::sync::wait::WakerListener;
 
 /// A future that completes when no watcher is registered. Returned by
 /// [`Hub::unwatched`](crate::Hub::unwatched).
@@ -29,7 +29,7 @@ use crate::sync::wait::Listener;
 #[derive(Debug)]
 pub struct Unwatched {
     engine: Arc<Engine>,
-    listener: Listener,
+    listener: WakerListener,
 }
 
 impl Unwatched {

@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use std::{fmt, mem};
 
-use kvwatch_core::{Listener, WakerList};
+use kvwatch_core::{WakerList, WakerListener};
 use parking_lot::Mutex;
 
 use super::error::{Health, MirrorEnd, MirrorWaitError};
@@ -336,7 +336,7 @@ impl<T> fmt::Debug for Mirror<T> {
 pub struct Applied<T = Raw> {
     shared: Arc<Shared<T>>,
     wanted: Wanted,
-    listener: Listener,
+    listener: WakerListener,
 }
 
 /// What a reader waits for.

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Weak};
 use std::task::Waker;
 
-use kvwatch_core::{Listener, WakerList};
+use kvwatch_core::{WakerList, WakerListener};
 
 use crate::Hub;
 
@@ -60,7 +60,7 @@ pub(super) struct DriverSignal {
     is_closing: AtomicBool,
     waiting: WakerList,
     /// The only wait in `waiting`.
-    driver: Listener,
+    driver: WakerListener,
 }
 
 impl DriverSignal {

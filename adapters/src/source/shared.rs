@@ -1,7 +1,8 @@
 //! The state that a sink shares with its consumers, and the timer that tells them when its proof of freshness expires.
 //!
 //! The follower reports a status, and consumers see that status unless it is live with an expired proof. Each read
-//! compares the age, so only waiters need the timer. `state` is locked before `age`.
+//! compares the age, so only waiters need the timer. The list of wakers is locked before `state`, and
+//! `state` before `age`.
 
 use std::future::poll_fn;
 use std::sync::Arc;

@@ -37,7 +37,7 @@ impl Chunk {
         });
     }
 
-    /// Discards the entries of a leaked draft, or of an iterator that has panicked.
+    /// Discards the entries of a leaked draft.
     #[inline]
     pub(crate) fn discard_leftovers(&mut self) {
         if !self.entries.is_empty() {

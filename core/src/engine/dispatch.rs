@@ -84,8 +84,8 @@ impl Pipeline {
             let published = self.revisions.published();
             let Some(mut batch) = self.ingress.receive() else {
                 state.more_waits = false;
-                let is_unsent = published > self.revisions.dispatched();
-                return is_unsent.then(|| MessageBatch::without_messages(None, published));
+                let has_dropped_empty = published > self.revisions.dispatched();
+                return has_dropped_empty.then(|| MessageBatch::without_messages(None, published));
             };
             // A lossy publish may have dropped empty transactions since, whose revisions still need a step.
             state.more_waits = batch.closed || batch.last < published;

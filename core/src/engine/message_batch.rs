@@ -37,7 +37,7 @@ pub(crate) struct Sealed {
 }
 
 impl MessageBatch {
-    /// Revisions that were not sent, or that never came in.
+    /// A gap, or empty transactions that a lossy publish has dropped.
     pub(crate) fn without_messages(gap: Option<Box<Gap>>, last: Revision) -> Self {
         Self {
             gap,

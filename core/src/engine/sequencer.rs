@@ -4,10 +4,11 @@
 //!
 //! | a write ends as | because | the sequencer keeps |
 //! | --- | --- | --- |
-//! | published | its publish has succeeded, or it was reported as lost | its revision. No earlier write stays in doubt |
-//! | aborted | a permit was aborted, or a draft was rolled back | nothing |
+//! | published | its publish has succeeded | its revision. No earlier write stays in doubt |
+//! | lost | a publish that the engine numbers was cancelled, or `Publisher::commit` has failed. The commit is over, so watchers get a lag at once, or the end `Unpublished` as below | the same |
+//! | aborted | a permit was aborted, or a draft was rolled back. A refused publish that the engine numbers counts too, because its caller must retry it | nothing |
 //! | unpublished | a publish with the store's revisions was refused or cancelled, or such a draft was dropped | those revisions |
-//! | unknown | a permit or a draft without revisions was dropped, or an iterator of changes has panicked | that a write is *in doubt*: the store may have committed it, under any revision |
+//! | unknown | a permit was dropped, a draft without revisions was dropped before its publish, or the iterator of a publish has panicked | that a write is *in doubt*: the store may have committed it, under any revision |
 //!
 //! Watchers learn of the last two only from the publisher's next call. A commit may still be running when its permit is
 //! dropped, and a mirror that got a lag and read the store at that moment would miss the commit for good.
@@ -17,6 +18,7 @@
 //! | a publish that the engine numbers | a lag, which takes a revision of its own. With a lineage or a replay source, the end `Unpublished` instead | no lag | no lag |
 //! | the store's next revision | no lag, because no commit can be missing | no lag | no lag |
 //! | a later revision of the store | a lag for the numbers between | that lag if the store is dense, or one of those numbers is unpublished | that lag if the store is dense |
+//! | one call that skips a number between its own revisions | no lag | the error `PassedOver`, if that number is unpublished | no lag |
 //! | a resync to a later revision | a lag that does not heal | the same if it skips one of them | a lag that heals |
 //! | `Publisher::lost` | a lag if it names a new revision. The doubt ends | the same. Later revisions of dropped drafts are forgotten | the same |
 //! | a shutdown | the end `Unpublished` | the end `Unpublished` | the end `ShutDown` |

@@ -80,11 +80,13 @@ impl Publisher {
         changes: impl IntoIterator<Item = Change>,
         commit: impl FnOnce() -> Result<(), E>,
     ) -> Result<Revision, CommitError<E>> {
-        self.chunk
-            .refill([(self.sequencer.next_assigned(), changes)]);
+        // The store has committed nothing yet, so a panic of the iterator leaves no doubt.
+        self.fill_chunk([(self.sequencer.next_assigned(), changes)], |_| {});
         self.before_assigning();
         // From here on, only the end of the engine can refuse the changes.
-        let revision = self.admit_chunk(WaitPolicy::Block)?;
+        let revision = self
+            .admit_chunk(WaitPolicy::Block)
+            .inspect_err(|_| self.chunk.clear())?;
         self.sequencer.note_numbering(Numbering::EngineForChanges);
         // A mirror that reads the store from now on may see this commit, and then waits for its revision.
         self.engine.pipeline().revisions.mark_committing(revision);
@@ -94,7 +96,8 @@ impl Publisher {
         }
         let committed = outcome.unwrap_or_else(|panic| resume_unwind(panic));
         committed.map_err(CommitError::Store)?;
-        Ok(self.send_assigned(WaitPolicy::Try)?)
+        let sent = self.send_assigned(WaitPolicy::Try);
+        Ok(sent.inspect_err(|_| self.chunk.clear())?)
     }
 
     /// Reports the chunk as lost, to the watchers of its keys. The failed commit uses up its revision, because a mirror

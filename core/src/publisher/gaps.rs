@@ -181,9 +181,10 @@ impl Publisher {
         &mut self,
         lost_keys: Selector,
     ) -> Result<Revision, PublishErrorKind> {
-        let revision = self
-            .admit_chunk(WaitPolicy::Block)
-            .inspect_err(|_| self.mark_chunk_unpublished(Revision::MAX))?;
+        let revision = self.admit_chunk(WaitPolicy::Block).inspect_err(|_| {
+            self.mark_chunk_unpublished(Revision::MAX);
+            self.chunk.clear();
+        })?;
         self.report_skipped_before(revision);
         self.sequencer.note_numbering(Numbering::Store);
         self.send_repaired(revision..=revision, Repair::AllBut(Arc::new(lost_keys)));

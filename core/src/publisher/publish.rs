@@ -190,10 +190,9 @@ impl Publisher {
         wait: WaitPolicy,
     ) -> Result<Revision, PublishError<Vec<Change>>> {
         let revision = self.sequencer.next_assigned();
-        // If the iterator panics, the write stays in doubt.
-        let write = self.sequencer.begin_write();
-        self.chunk.refill([(revision, changes)]);
-        self.sequencer.settle(&write);
+        self.fill_chunk([(revision, changes)], |publisher| {
+            publisher.sequencer.mark_unknown();
+        });
         self.send_assigned(wait)
             .map_err(|kind| self.refuse(kind, Chunk::into_changes))
     }
@@ -214,9 +213,22 @@ impl Publisher {
         &mut self,
         entries: impl IntoIterator<Item = (Revision, C)>,
     ) {
+        self.fill_chunk(entries, |publisher| {
+            publisher.mark_chunk_unpublished(Revision::MAX);
+            publisher.sequencer.mark_unknown();
+        });
+    }
+
+    /// Fills the chunk. The iterators are the store's code: if they panic, `on_panic` records how the write has ended.
+    #[inline]
+    pub(super) fn fill_chunk<C: IntoIterator<Item = Change>>(
+        &mut self,
+        entries: impl IntoIterator<Item = (Revision, C)>,
+        on_panic: impl FnOnce(&mut Self),
+    ) {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| self.chunk.refill(entries))) {
-            self.mark_chunk_unpublished(Revision::MAX);
-            self.sequencer.mark_unknown();
+            on_panic(self);
+            self.chunk.clear();
             resume_unwind(panic);
         }
     }

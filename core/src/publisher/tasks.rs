@@ -129,9 +129,14 @@ impl Publisher {
         revision: Revision,
         changes: impl IntoIterator<Item = Change>,
     ) -> impl Future<Output = Result<Revision, PublishError<Vec<Change>>>> {
-        self.when_ready([(revision, ())], mark_unpublished, move |publisher, _| {
-            publisher.resync_within(revision, changes, WaitPolicy::Try)
-        })
+        let entries = [(revision, changes)];
+        self.when_ready(
+            entries,
+            mark_unpublished,
+            |publisher, [(revision, changes)]| {
+                publisher.resync_within(revision, changes, WaitPolicy::Try)
+            },
+        )
     }
 
     /// Waits for capacity, and then calls `publish`. If the future is dropped before that, it calls `cancel` instead.

@@ -100,3 +100,12 @@ fn bounded_refused_revisions_are_noted_once() {
     assert!(!try_publish(&mut publisher, 4..9));
     assert_eq!(unpublished(&publisher), 1);
 }
+
+#[test]
+fn clean_refused_commit_keeps_no_bytes() {
+    let (mut publisher, _hub, dispatcher) = Builder::new().build().unwrap();
+    drop(dispatcher);
+    let value = crate::Bytes::from(vec![0; 4_096]);
+    let refused = publisher.commit([Change::put("k", value.clone())], || Ok::<_, &str>(()));
+    assert!(refused.is_err() && value.is_unique());
+}

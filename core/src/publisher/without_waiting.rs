@@ -199,7 +199,8 @@ impl Publisher {
             // Watchers miss nothing, so the revisions need neither a gap nor a message.
             self.engine.pipeline().revisions.claim(last);
             self.mark_published(last, 0, 0);
-            self.engine.scheduler.wake_dispatcher();
+            // A plain wake could race with the dispatcher's last check, because no lock of the ingress orders the two.
+            self.engine.scheduler.request_dispatch(last);
         }
         Ok(Lossy::Dropped(last))
     }

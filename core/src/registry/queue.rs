@@ -16,7 +16,7 @@
 //! | with the engine | the engine's end | has stopped | reads the history to its end if it is behind | to early, by a close |
 //! | early | an overflow, a close, or a finished drain | goes on without this watcher | is live, and reads nothing more. After a drain, it still follows the mode | never |
 //!
-//! The reason is set once, unless a close drops events that a shutdown would have delivered.
+//! Once a drain is over, the reason changes only if a close drops events that a shutdown would have delivered.
 //!
 //! No event is lost between the modes. The dispatcher appends to the history and then takes this
 //! lock; the watcher takes this lock and then checks whether the history holds more
