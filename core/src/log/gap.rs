@@ -9,8 +9,13 @@
 //! | a difference | a resync | a lag that heals, and then the difference. With a filter, or from a start within the gap: one lag that also covers the difference |
 //! | all but some keys | a failed commit, or a transaction that a source knows only in part | a lag if it watches any of those keys. Otherwise the transaction, as if nothing were missing |
 //!
-//! Two rules can take the repair away before any watcher sees it. The ingress merges a gap into a preceding one that
-//! still waits there, and an engine without a history [promises no difference](Gap::forget_difference).
+//! Every other lag does not heal. A gap loses its repair, for all watchers, in these cases:
+//!
+//! - A resync follows a write that is in doubt or unpublished, which its difference may lack.
+//! - The gap before it still waits in the ingress, which then merges the two.
+//! - The engine keeps no history, and so [promises no difference](Gap::forget_difference).
+//!
+//! A watcher that is so far behind that the history has evicted the gap does not get the repair either.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;

@@ -21,7 +21,8 @@ impl Publisher {
     /// [`Committer`](https://docs.rs/kvwatch/latest/kvwatch/publishing/struct.Committer.html).
     ///
     /// If `commit` fails or panics, the store may have committed anyway, so the watchers of the keys in `changes` get a
-    /// lag at once. If an earlier write is [in doubt](super::Permit#a-dropped-permit), all watchers get it. Run the steps
+    /// lag at once. If an earlier write is [in doubt](super::Permit#a-dropped-permit), or the lag for the previous revision
+    /// is not dispatched yet and concerns all watchers, they all get this one too. Run the steps
     /// that can refuse a write, such as its SQL statements, before this call. Their errors then cause no lag.
     ///
     /// An engine with a [`Lineage`](crate::Lineage) or a [`Replay`](crate::Replay) source ends with
@@ -111,7 +112,7 @@ impl Publisher {
         }
         self.end_if_revisions_must_match_store();
         self.chunk.begin(revision);
-        // Capacity is reserved, so this fails only if the engine has stopped, and has nobody to tell.
+        // Capacity is reserved, so this fails only if the engine has stopped, as it may just have. Watchers then get its end.
         _ = self.send_incomplete(Selector::any(failed.keys().map(Selector::exact)));
     }
 }

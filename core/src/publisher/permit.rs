@@ -71,6 +71,7 @@ impl WaitPolicy {
 /// | a publish that the engine numbers | a lag, which takes a revision of its own |
 /// | the same, with a [`Lineage`](crate::Lineage) or a [`Replay`](crate::Replay) source | the end [`EndReason::Unpublished`], because the engine cannot know the store's next revision |
 /// | a publish of the store's own revision | a lag if it skips a number, even with sparse revisions |
+/// | a [`resync`](Publisher::resync) that skips a number | a lag that does not heal |
 /// | [`Publisher::lost`] with the store's last revision | a lag if that revision is unpublished |
 /// | a shutdown | the end [`EndReason::Unpublished`] |
 // It has no `Drop`, which would extend its borrow: a store could then not call `lost` after a failed commit.

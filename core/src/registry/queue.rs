@@ -16,7 +16,8 @@
 //! | with the engine | the engine's end | has stopped | reads the history to its end if it is behind | to early, by a close |
 //! | early | an overflow, a close, or a finished drain | goes on without this watcher | is live, and reads nothing more. After a drain, it still follows the mode | never |
 //!
-//! Once a drain is over, the reason changes only if a close drops events that a shutdown would have delivered.
+//! An overflow, a drain and the engine's end all deliver the queued events first. Only a close drops them. If the earlier
+//! reason has promised every event, as a shutdown does, such a close replaces it with `Closed`.
 //!
 //! No event is lost between the modes. The dispatcher appends to the history and then takes this
 //! lock; the watcher takes this lock and then checks whether the history holds more
@@ -869,6 +870,7 @@ impl Queue {
             state.next = state.next.max(dispatched().min(state.last()) + 1);
         }
         state.ending = Ending::Early(End::of(reason.unwrap_or(EndReason::Closed)));
+        // A live watcher does not read the history, and the ending keeps the dispatcher away.
         state.mode = Mode::Live;
         state.events = 0;
         state.bytes = 0;
