@@ -41,7 +41,7 @@
 //! A [`Change`] owns its key and value. To publish slices, use a [`Draft`]. If your store's commit awaits, use a [`Committer`].
 //!
 //! The modules [`publishing`], [`watching`], [`resuming`], [`errors`] and [`stats`] group the other types by job. You can also
-//! import their types from the root, as in `use kvwatch::RecvError`. The same holds for [`Backoff`], [`Committer`], [`Latest`], [`Subscription`],
+//! import their types from the root, as in `use kvwatch::RecvError`. The root also exports [`Backoff`], [`Committer`], [`Latest`], [`Subscription`],
 //! [`WatcherExt`] and [`WorkQueue`].
 //!
 //! # Falling behind

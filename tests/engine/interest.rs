@@ -178,10 +178,7 @@ fn isolated_event_that_no_watcher_wants_is_dispatched_once_it_is_asked_for() {
             };
             let is_late = hub.dispatched() < revision;
             late += usize::from(is_late);
-            // Without a history it is not even sent.
-            let waits = hub.stats().ingress_depth > 0;
-            assert!(waits == is_late || history == 0);
-            assert!(!waits || history > 0);
+            assert_eq!(hub.stats().ingress_depth > 0, is_late);
         }
         assert!(late > 10, "{late} of 20");
         publisher.flush(HANG).unwrap();

@@ -230,7 +230,11 @@ fn cargo_lines_name_their_package() {
 }
 
 /// Files whose `pub` items serve the source crates, and are hidden from the API.
-const HIDDEN: [&str; 2] = ["adapters/src/receives/", "adapters/src/thread_waker.rs"];
+const HIDDEN: [&str; 3] = [
+    "adapters/src/receives/",
+    "adapters/src/thread_waker.rs",
+    "core/src/hidden.rs",
+];
 
 /// The public items of a package that have documentation of their own, and those of them that have an
 /// example. `pub` means public: the lint `unreachable_pub` sees to that.

@@ -68,27 +68,18 @@ impl Pipeline {
         if state.rest.is_some() {
             return None;
         }
-        let published = self.revisions.published();
         let few = self
             .ingress
             .receive_few(&mut state.scratch.buffer, self.config.epochs.current())?;
-        // A lossy publish may have dropped empty transactions since, whose revisions still need a step.
-        state.more_waits = few.last < published;
+        state.more_waits = false;
         Some(few)
     }
 
     /// Takes up to one segment of events, or one gap. `None` if nothing waits.
     fn next_batch(&self, state: &mut DispatchState) -> Option<MessageBatch> {
         if state.rest.is_none() {
-            // Read this first. If the ingress is then empty, every message up to this revision was received.
-            let published = self.revisions.published();
-            let Some(mut batch) = self.ingress.receive() else {
-                state.more_waits = false;
-                let has_dropped_empty = published > self.revisions.dispatched();
-                return has_dropped_empty.then(|| MessageBatch::without_messages(None, published));
-            };
-            // A lossy publish may have dropped empty transactions since, whose revisions still need a step.
-            state.more_waits = batch.closed || batch.last < published;
+            let mut batch = self.ingress.receive()?;
+            state.more_waits = batch.closed;
             match &batch.gap {
                 None if !batch.is_large(state.segment_events) => return Some(batch),
                 None => state.rest = Some(batch),
@@ -98,8 +89,12 @@ impl Pipeline {
                 Some(gap) => {
                     let last = gap.last();
                     let gap = batch.gap.take();
-                    state.rest = (batch.messages > 0).then_some(batch);
-                    return Some(MessageBatch::without_messages(gap, last));
+                    state.rest = (batch.last > last).then_some(batch);
+                    return Some(MessageBatch {
+                        gap,
+                        last,
+                        ..MessageBatch::default()
+                    });
                 }
             }
         }

@@ -13,6 +13,7 @@ use std::mem;
 use std::ops::DerefMut;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
+use crate::change::Revision;
 use crate::engine::message_batch::{MessageBatch, Sealed};
 use crate::engine::spares::Spares;
 use crate::log::gap::Gap;
@@ -169,6 +170,13 @@ impl Ingress {
         drop(self.push_gap(gap));
     }
 
+    /// Records that the transactions up to `last` were empty, which needs no capacity either.
+    pub(crate) fn record_empty(&self, last: Revision) {
+        let mut open = self.open_batch.lock();
+        open.last = last;
+        open.has_dropped_empty = true;
+    }
+
     /// Orders a gap after everything sent so far. Returns the open batch, and the bytes of the batch that it closed.
     fn push_gap(&self, gap: Gap) -> (impl DerefMut<Target = MessageBatch>, usize) {
         let gap = Box::new(gap);
@@ -207,6 +215,7 @@ impl Ingress {
             records: self.spares.take(&mut open.records),
             wanted: mem::take(&mut open.wanted),
             messages: mem::take(&mut open.messages),
+            has_dropped_empty: mem::take(&mut open.has_dropped_empty),
             last: open.last,
             ..MessageBatch::default()
         }
@@ -231,6 +240,7 @@ impl Ingress {
         }
         mem::swap(&mut open.records, buffer);
         let last = open.last;
+        open.has_dropped_empty = false;
         let wanted = mem::take(&mut open.wanted);
         let messages = mem::take(&mut open.messages);
         drop(open);
@@ -308,7 +318,7 @@ impl Ingress {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::change::{Change, Revision};
+    use crate::change::Change;
     use crate::log::gap::Repair;
 
     fn send(ingress: &Ingress, revisions: std::ops::RangeInclusive<Revision>) {
@@ -388,6 +398,16 @@ mod tests {
         ingress.record_gap(gap(7, 7));
         let merged = [7, 7];
         assert_eq!(receive(&ingress), (Some(merged), vec![], 0));
+        assert!(ingress.receive().is_none());
+    }
+
+    #[test]
+    fn dropped_empty_transactions_are_received_without_capacity() {
+        let ingress = Ingress::new(1, usize::MAX, 4);
+        ingress.record_empty(3);
+        ingress.record_empty(5);
+        assert_eq!(ingress.room().messages, 1);
+        assert_eq!(ingress.receive().unwrap().last, 5);
         assert!(ingress.receive().is_none());
     }
 

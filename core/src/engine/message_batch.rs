@@ -19,6 +19,8 @@ pub(crate) struct MessageBatch {
     pub(crate) wanted: bool,
     /// The number of messages.
     pub(crate) messages: u64,
+    /// Whether a lossy publish has dropped empty transactions, whose revisions must be dispatched all the same.
+    pub(crate) has_dropped_empty: bool,
     /// The last revision, which may have no records.
     pub(crate) last: Revision,
     /// Whether it was closed, so that the open batch waits behind it.
@@ -37,15 +39,6 @@ pub(crate) struct Sealed {
 }
 
 impl MessageBatch {
-    /// A gap, or empty transactions that a lossy publish has dropped.
-    pub(crate) fn without_messages(gap: Option<Box<Gap>>, last: Revision) -> Self {
-        Self {
-            gap,
-            last,
-            ..Self::default()
-        }
-    }
-
     /// Adds a transaction of one change.
     pub(crate) fn push(&mut self, revision: Revision, change: &Change) {
         self.records.push(revision, change);
@@ -75,9 +68,9 @@ impl MessageBatch {
         }
     }
 
-    /// Whether it has neither a message nor a gap.
+    /// Whether it has nothing to dispatch.
     pub(crate) fn is_empty(&self) -> bool {
-        self.messages == 0 && self.gap.is_none()
+        self.messages == 0 && self.gap.is_none() && !self.has_dropped_empty
     }
 
     /// Whether it has to be dispatched in several segments.

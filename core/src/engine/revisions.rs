@@ -5,7 +5,7 @@
 //! | revision | written by | meaning: everything up to it |
 //! | --- | --- | --- |
 //! | `claimed` | the publisher, before it checks the interest | may have been published |
-//! | `published` | the publisher, after it has sent | was sent, or was dropped without any event |
+//! | `published` | the publisher, after it has sent | has entered the ingress, as a message or as a gap |
 //! | `appended` | the thread that dispatches | is in the history |
 //! | `dispatched` | the thread that dispatches | is in the queues of the watchers it concerns |
 //!
@@ -69,7 +69,7 @@ impl Revisions {
         self.publisher.published.load(Acquire)
     }
 
-    /// The publisher calls it once everything up to `revision` was sent or dropped.
+    /// The publisher calls it once everything up to `revision` has entered the ingress.
     pub(crate) fn mark_published(&self, revision: Revision) {
         debug_assert!(self.published() < revision && revision <= self.claimed());
         self.publisher.published.store(revision, Release);

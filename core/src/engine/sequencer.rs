@@ -5,7 +5,7 @@
 //! | a write ends as | because | the sequencer keeps |
 //! | --- | --- | --- |
 //! | published | its publish has succeeded | its revision. No earlier write stays in doubt |
-//! | lost | a publish that the engine numbers was cancelled, or `Publisher::commit` has failed. The commit is over, so watchers get a lag at once, or the end `Unpublished` as below | the same |
+//! | lost | the store has called `Publisher::lost`, a lossy publish has dropped its changes, a publish that the engine numbers was cancelled, or the closure of `Publisher::commit` has failed. Watchers get a lag at once. In the last two cases, an engine with a lineage or a replay source ends with `Unpublished` instead | its revision. No earlier write stays in doubt |
 //! | aborted | a permit was aborted, or a draft was rolled back. A refused publish that the engine numbers counts too, because its caller must retry it | nothing |
 //! | unpublished | a publish with the store's revisions was refused or cancelled, or such a draft was dropped | those revisions |
 //! | unknown | a permit was dropped, a draft without revisions was dropped before its publish, or the iterator of a publish has panicked | that a write is *in doubt*: the store may have committed it, under any revision |

@@ -16,8 +16,7 @@ const NEVER: Revision = Revision::MAX;
 /// The publisher reads `lowest` after it has published a revision, and the dispatching thread after
 /// it has dispatched one. A thread that starts to wait stores `lowest`, has the dispatcher look for
 /// work, and then reads the dispatched revision. So one of the two sees the other: the dispatching
-/// thread by SeqCst, and the publisher by the open batch's lock, which both the send and the step take. A
-/// publisher that drops empty transactions sends nothing, and [requests](Self::request) their revision instead.
+/// thread by SeqCst, and the publisher by the open batch's lock, which both the send and the step take.
 #[derive(Debug)]
 pub(crate) struct RevisionWaiters {
     /// The lowest revision that is waited for.

@@ -196,11 +196,11 @@ impl Publisher {
         } else if events > 0 {
             self.send_gap(first..=last, LagReason::Dropped);
         } else {
-            // Watchers miss nothing, so the revisions need neither a gap nor a message.
+            // Watchers miss nothing, so the revisions need no gap.
             self.engine.pipeline().revisions.claim(last);
+            self.engine.pipeline().ingress.record_empty(last);
             self.mark_published(last, 0, 0);
-            // A plain wake could race with the dispatcher's last check, because no lock of the ingress orders the two.
-            self.engine.scheduler.request_dispatch(last);
+            self.engine.scheduler.wake_dispatcher();
         }
         Ok(Lossy::Dropped(last))
     }

@@ -11,12 +11,14 @@
 //! Equal parts share one [`PostingList`], so a key is looked up once, however many watchers it has.
 
 mod exact;
+pub(crate) mod parts;
 mod postings;
 mod prefix;
 mod range;
 mod rows;
 
 use crate::registry::index::exact::KeyTable;
+use crate::registry::index::parts::Parts;
 use crate::registry::index::postings::{Added, PostingList, PostingLists, Removed};
 use crate::registry::index::prefix::PrefixIndex;
 use crate::registry::index::range::RangeIndex;
@@ -221,23 +223,6 @@ impl Index {
     #[inline]
     pub(crate) fn has_key(&self, slot: Slot, parts: &impl Parts) -> bool {
         self.exact.len() > 0 && self.exact.has_key(slot, &self.lists, parts)
-    }
-}
-
-/// Gives access to the parts by slot. Keys are stored with the registrations, and not once more in
-/// each table of the index.
-pub(crate) trait Parts {
-    fn part(&self, slot: Slot) -> &Part;
-
-    /// The part's [hash](crate::registry::key_hash::KeyHasher::hash_of).
-    fn hash(&self, slot: Slot) -> u32;
-
-    /// The key of an exact part, or the bytes of a prefix.
-    fn bytes(&self, slot: Slot) -> &[u8] {
-        match self.part(slot) {
-            Part::Exact(bytes) | Part::Prefix(bytes) => bytes,
-            Part::Range(_) | Part::From(_) | Part::All => unreachable!("not in a key table"),
-        }
     }
 }
 

@@ -29,6 +29,8 @@
 //! the progress from going backwards, `advance` moves `next` even after a close, and `close` reads the dispatched
 //! revision under the lock. `models/loom.rs` covers both.
 
+mod capacity;
+
 use std::collections::VecDeque;
 use std::mem;
 use std::task::Waker;
@@ -45,12 +47,6 @@ use crate::stats::WatcherStats;
 use crate::sync::SpinThenSleepMutex;
 use crate::sync::wait::{Waiter, Wakes};
 
-/// Sparse runs share their segments until the queue holds `capacity_bytes / SHARED_FRACTION` bytes. If every event
-/// were copied out of its segment, a watcher that keeps up would spend most of its time on the copies.
-///
-/// A full segment of long values is a little above a quarter of the default bytes, and must fit.
-const SHARED_FRACTION: usize = 3;
-
 /// Shared by the watcher, its closers and the registry.
 ///
 /// The fields are in the order in which [`enqueue`](Self::enqueue) reads them. With very many watchers, each cache
@@ -59,7 +55,7 @@ const SHARED_FRACTION: usize = 3;
 #[repr(C)]
 pub(crate) struct Queue {
     state: SpinThenSleepMutex<QueueState>,
-    /// The bytes that the queued runs may keep in memory, apart from one [large transaction](QueueState::would_keep).
+    /// The bytes that the queued runs may keep in memory, apart from one [large transaction](capacity).
     pub(crate) capacity_bytes: usize,
     /// The number of events that may be queued.
     pub(crate) capacity: u32,
@@ -126,7 +122,7 @@ struct QueueExtras {
     last: Option<Revision>,
     /// A second handle of the waiter: see [`Queue::take_backup_waker`].
     backup_waker: Option<Waiter>,
-    /// The first revision of the run that the queue keeps [without a charge](QueueState::would_keep).
+    /// The first revision of the run that the queue keeps [without a charge](capacity).
     kept: Option<Revision>,
 }
 
@@ -583,115 +579,6 @@ impl Queue {
     /// before the call.
     pub(crate) fn progress(&self, head: Revision) -> Revision {
         self.state.lock().progress(head)
-    }
-}
-
-impl QueueState {
-    fn kept(&self) -> Option<Revision> {
-        self.extras.as_ref()?.kept
-    }
-
-    /// Whether the queue would *keep* this run without a charge, as it does for one large transaction.
-    ///
-    /// Each watcher of a crowd may want slightly different records of that transaction. Their copies would multiply its
-    /// memory, and a charge for the whole transaction would leave no capacity for later events.
-    #[inline(always)]
-    fn would_keep(&self, run: &Run) -> bool {
-        run.is_worth_sharing() && self.kept().is_none()
-    }
-
-    /// Called once the watcher has taken the kept run, if there was one.
-    #[inline]
-    fn forget_kept(&mut self) {
-        if let Some(extras) = &mut self.extras {
-            extras.kept = None;
-            self.extras.take_if(|extras| extras.is_unused());
-        }
-    }
-
-    /// Gives back the capacity of a run that the watcher has taken.
-    fn release(&mut self, run: &Run) {
-        self.events -= run.len() as u32;
-        if self.kept() == Some(run.first()) {
-            self.forget_kept();
-        } else {
-            self.bytes -= run.bytes();
-        }
-    }
-}
-
-/// # Capacity
-///
-/// A run keeps its whole segment in memory, so the queue is charged for the segment, or else copies the run out of it.
-impl Queue {
-    /// Whether the run fits together with its whole segment.
-    #[inline(always)]
-    fn has_room_for(&self, run: &Run, state: &QueueState) -> bool {
-        state.events as usize + run.len() <= self.capacity as usize
-            && state.bytes + run.bytes() <= self.capacity_bytes
-    }
-
-    /// Whether the watcher may keep segments of this many bytes in memory, even for a few of their records.
-    #[inline(always)]
-    pub(crate) fn may_share(&self, bytes: usize) -> bool {
-        bytes <= self.capacity_bytes / SHARED_FRACTION
-    }
-
-    /// Queues a run that fits.
-    #[inline(always)]
-    fn push_run(&self, state: &mut QueueState, mut run: Run, copies: &mut Copies) {
-        if !self.may_share(state.bytes + run.bytes()) {
-            run = self.copy_if_worthwhile(state, run, copies);
-        }
-        state.events += run.len() as u32;
-        if state.would_keep(&run) {
-            state.extras().kept = Some(run.first());
-        } else {
-            state.bytes += run.bytes();
-        }
-        state.runs.push_back(run);
-    }
-
-    /// Copies the run out of its segment, if the segment would take too much of the queue's bytes.
-    #[inline(never)]
-    fn copy_if_worthwhile(&self, state: &QueueState, run: Run, copies: &mut Copies) -> Run {
-        if state.would_keep(&run) {
-            // The queue needs no copy, so every copy counts against the budget that all queues share.
-            copies.detach_unless_dense(run, 0)
-        } else if state.bytes + run.bytes() <= self.capacity_bytes {
-            copies.detach_if_sparse(run, self.capacity_bytes)
-        } else if state.runs.is_empty() {
-            // An empty queue accepts one revision of any size, so the run may far exceed `capacity_bytes`.
-            copies.detach_unless_dense(run, self.capacity_bytes)
-        } else {
-            copies.detach(run)
-        }
-    }
-
-    /// Counts the events from `skip` on that fit into the queue. Only whole revisions count, and the first revision
-    /// always fits into an empty queue.
-    fn count_fitting(&self, run: &Run, skip: usize, state: &QueueState) -> usize {
-        let room = self.capacity.saturating_sub(state.events) as usize;
-        let room_bytes = self.capacity_bytes.saturating_sub(state.bytes);
-        let due = run.len() - skip;
-        if due <= room && run.bytes() <= room_bytes {
-            return due;
-        }
-        let (mut fits, mut bytes) = (0, 0);
-        while fits < due {
-            let start = skip + fits;
-            let end = run.revision_end(start);
-            let must_fit = fits == 0 && state.runs.is_empty();
-            if end - skip > room {
-                return if must_fit { end - skip } else { fits };
-            }
-            bytes += (start..end).map(|nth| run.bytes_of(nth)).sum::<usize>();
-            if bytes > room_bytes && !must_fit {
-                return fits;
-            }
-            fits = end - skip;
-        }
-        fits
     }
 }
 

@@ -41,7 +41,7 @@ pub(crate) enum Request {
 ///
 /// A thread makes its work visible, and then requests a poll or notifies. The dispatcher goes to `RUNNING`, and then
 /// looks for work. No work is missed, because messages become visible, and are looked for, under the open
-/// batch's lock. A revision without a message is followed by `Scheduler::request_dispatch`.
+/// batch's lock.
 #[derive(Debug)]
 pub(crate) struct DispatcherParker {
     mode: AtomicU8,

@@ -1,6 +1,6 @@
 //! Exact keys to slots, by hash.
 
-use crate::registry::index::Parts;
+use crate::registry::index::parts::Parts;
 use crate::registry::index::postings::{Added, PostingList, PostingLists, Removed};
 use crate::registry::index::rows::{RowIndex, Rows};
 use crate::registry::key_hash::KeyHasher;

@@ -5,8 +5,8 @@
 //! size tried. Its weakness is a key space with prefixes of many
 //! lengths.
 
-use crate::registry::index::Parts;
 use crate::registry::index::exact::KeyTable;
+use crate::registry::index::parts::Parts;
 use crate::registry::index::postings::{Added, PostingList, PostingLists, Removed};
 use crate::registry::key_hash::KeyHasher;
 use crate::registry::slab::Slot;
