@@ -14,6 +14,7 @@ import argparse
 import base64
 import contextlib
 import datetime
+import hashlib
 import hmac
 import json
 import pathlib
@@ -23,7 +24,6 @@ import shlex
 import sqlite3
 import time
 import urllib.parse
-import uuid
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
@@ -53,8 +53,13 @@ MEMBERSHIP = "SELECT 1 FROM members WHERE project_id = :project AND user_id = :u
 IS_MEMBER = f"EXISTS ({MEMBERSHIP})"
 # Without a member, nobody could ever see a project again.
 HAS_OTHERS = "EXISTS (SELECT 1 FROM members WHERE project_id = :project AND user_id <> :value)"
+# The page repeats a request whose response was lost, so a repeat must add nothing.
 ACTIONS = {
-    "/create": ["INSERT INTO projects VALUES (:id, :value)", "INSERT INTO members VALUES (:id, :user)"],
+    "/create": [
+        # Only a new project gets this member. Otherwise, a removed creator could return by repeating the request.
+        "INSERT INTO members SELECT :id, :user WHERE NOT EXISTS (SELECT 1 FROM projects WHERE id = :id) ON CONFLICT DO NOTHING",
+        "INSERT INTO projects VALUES (:id, :value) ON CONFLICT DO NOTHING",
+    ],
     "/invite": [f"INSERT INTO members SELECT :project, :value WHERE {IS_MEMBER} ON CONFLICT DO NOTHING"],
     "/remove": [
         # The update locks the project, so that two members cannot remove each other at the same time.
@@ -63,8 +68,8 @@ ACTIONS = {
     ],
     "/add": [f"INSERT INTO tasks SELECT :task, :project, :value WHERE {IS_MEMBER} ON CONFLICT DO NOTHING"],
     "/done": [f"DELETE FROM tasks WHERE project_id = :project AND id = :task AND {IS_MEMBER}"],
-    "/post": ["INSERT INTO news VALUES (:id, :now, 'users', :value)"],
-    "/publish": ["INSERT INTO news VALUES (:id, :now, 'public', :value)"],
+    "/post": ["INSERT INTO news VALUES (:id, :now, 'users', :value) ON CONFLICT DO NOTHING"],
+    "/publish": ["INSERT INTO news VALUES (:id, :now, 'public', :value) ON CONFLICT DO NOTHING"],
 }
 
 
@@ -117,7 +122,7 @@ class Handler(BaseHTTPRequestHandler):
         try:
             statements = ACTIONS[path]
             body = json.loads(self.rfile.read(int(self.headers["content-length"])))
-            parameters = {field: str(body[field]) for field in ["project", "value", "task"]}
+            parameters = {field: str(body[field]) for field in ["project", "value", "task", "request"]}
         except (KeyError, TypeError, ValueError):
             self.send_error(HTTPStatus.BAD_REQUEST)
             return
@@ -125,8 +130,10 @@ class Handler(BaseHTTPRequestHandler):
             self.send_error(HTTPStatus.BAD_REQUEST)
             return
         now = datetime.datetime.now(datetime.timezone.utc).isoformat(timespec="microseconds")  # noqa: UP017 (for Python before 3.11)
-        parameters.update(user=user, id=uuid.uuid4().hex, now=now)
-        if execute(self.options.database, statements, parameters):
+        # A repeat gets the same id, and the hash keeps a user from choosing the id of somebody else's row.
+        row_id = hashlib.sha256(json.dumps([user, parameters["request"]]).encode()).hexdigest()[:32]
+        parameters.update(user=user, id=row_id, now=now)
+        if execute(self.options.database, statements, parameters) or path in ["/create", "/post", "/publish"]:
             self.respond("")
         elif not execute(self.options.database, [MEMBERSHIP], parameters):
             self.send_error(HTTPStatus.FORBIDDEN)

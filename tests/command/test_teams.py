@@ -12,6 +12,7 @@ from browser import browser, center, clicking, run
 from cluster import Cluster
 from processes import KVWATCH, LIMIT, CommandTest, eventually, free_port
 from provider import ISSUER, Provider, jwks, key
+from selenium.webdriver.common.keys import Keys
 from users import SECRET, sign
 
 APP = pathlib.Path(__file__).parents[2] / "examples/todo/app.py"
@@ -207,6 +208,56 @@ class ExampleTest(CommandTest):
         self.expect_items("Dig", "Rake", "Eve", "fay", "Eve", "Rain")
         self.expect_writes()
 
+    def test_a_lost_response_duplicates_nothing(self):
+        self.open_garden()
+        script("window.working = fetch; window.fetch = async (url, init) => ((response) => (url.match(/^.(create|post|publish)/) ? { status: 504 } : response))(await working(url, init))")
+        self.enter("create", "Shed")
+        self.enter("post", "Rain")
+        script("const form = document.querySelector('aside form'); form[0].value = 'Sun'; form[2].click()")
+        self.expect_writes(*[f"{label}: not saved (status 504)" for label in ["Create project “Shed”", "Post to users “Rain”", "Post publicly “Sun”"]])
+        script("window.fetch = working; document.querySelectorAll('#writes button:first-of-type').forEach((button) => button.click())")
+        # The same text in a new request is no repeat.
+        self.enter("post", "Rain")
+        self.enter("post", "Snow")
+        self.expect_writes()
+        self.expect_items("Eve", "Eve", "Rain", "Sun", "Rain", "Snow")
+
+    def test_a_repeated_create_restores_no_member(self):
+        self.open_garden()
+        self.post("create", "ann", "", "Shed")
+        with contextlib.closing(sqlite3.connect(self.directory / "to do.db", timeout=LIMIT)) as file:
+            [[shed]] = file.execute("SELECT id FROM projects WHERE name = 'Shed'")
+            self.post("invite", "ann", shed, "bob")
+            self.post("remove", "bob", shed, "ann")
+            self.assertEqual([self.post("create", user, shed, "Shed") for user in ["ann", "gus"]], [200, 200])
+            self.assertEqual(file.execute("SELECT user_id FROM members WHERE project_id = ?", [shed]).fetchall(), [("bob",)])
+            self.assertEqual(file.execute("SELECT count(*) FROM projects WHERE name = 'Shed'").fetchall(), [(2,)])
+
+    def fail_writes_on_a_phone(self):
+        """Fills the list of unsaved writes, below a long list of tasks."""
+        project = self.open_garden()
+        with contextlib.closing(sqlite3.connect(self.directory / "to do.db", timeout=LIMIT)) as file, file:
+            file.executemany("INSERT INTO tasks VALUES (?, ?, 'Dig')", [(number, project) for number in range(40)])
+        self.expect_items("Eve", *["Dig"] * 40)
+        browser().execute_cdp_cmd("Emulation.setDeviceMetricsOverride", {"width": 390, "height": 700, "deviceScaleFactor": 1, "mobile": False})
+        self.addCleanup(browser().execute_cdp_cmd, "Emulation.clearDeviceMetricsOverride", {})
+        self.app.process.send_signal(signal.SIGSTOP)
+        for _ in range(8):
+            self.enter("create", "Shed")
+        self.app.kill()
+        self.expect_writes(*["Create project “Shed”: not saved (Failed to fetch)"] * 8)
+
+    def test_the_newest_failure_stays_in_view(self):
+        self.fail_writes_on_a_phone()
+        self.assert_always_in_view("#writes p:last-child button:last-child")
+
+    def test_unsaved_writes_never_cover_the_focus(self):
+        self.fail_writes_on_a_phone()
+        is_on_top = "const { x, bottom } = document.activeElement.getBoundingClientRect(); return document.elementFromPoint(x + 5, bottom - 5) === document.activeElement"
+        for key in [Keys.TAB] * 42 + [Keys.SHIFT + Keys.TAB] * 42:
+            browser().switch_to.active_element.send_keys(key)
+            self.assertTrue(script(is_on_top))
+
     def test_every_write_looks_pending(self):
         self.open_garden()
         self.enter("add", "Dig")
@@ -228,7 +279,9 @@ class ExampleTest(CommandTest):
 
     def test_each_field_says_what_it_takes(self):
         self.open_garden()
-        self.assertEqual(script("return [...document.querySelectorAll('input')].map((field) => field.placeholder !== '')"), [True] * 4)
+        script("for (const field of document.querySelectorAll('input')) field.value = field.placeholder")
+        fits = "return [...document.querySelectorAll('input')].map((field) => field.value !== '' && field.scrollWidth <= field.clientWidth)"
+        self.assertEqual(script(fits), [True] * 4)
 
     def test_an_unsaved_task_looks_pending(self):
         self.open_garden()
@@ -288,6 +341,7 @@ class ExampleTest(CommandTest):
         # A member may repeat a write, although the second one changes nothing.
         for user, status in [("ann", 403), ("eve", 200), ("eve", 200)]:
             self.assertEqual([self.post(action, user, project, "bob") for action in ["add", "done", "invite", "remove"]], [status] * 4)
+        self.assertEqual([self.post(action, "ann", "", "Shed") for action in ["create", "create"]], [200, 200])
         # Once the page shows zoe, it has also removed the task that the earlier writes added.
         self.post("invite", "eve", project, "zoe")
         self.expect_items("Eve", "zoe")
@@ -300,7 +354,7 @@ class ExampleTest(CommandTest):
 
     def post(self, action, user, project, value):
         request = "return (await fetch(args[0], { method: 'POST', body: JSON.stringify(args[1]) })).status"
-        return run(request, f"/{action}?user={user}", {"project": project, "value": value, "task": "1"})
+        return run(request, f"/{action}?user={user}", {"project": project, "value": value, "task": "1", "request": "1"})
 
     def enter(self, action, text):
         field = browser().find_element("css selector", f"[action='/{action}'] input")
