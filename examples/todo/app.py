@@ -29,7 +29,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
 PAGE = pathlib.Path(__file__).with_name("index.html")
-# Ids are random, so that a new project never inherits the members of a deleted one.
+# Ids derive from a random id of each request, so that a new project never inherits the members of a deleted one.
 SCHEMA = [
     "CREATE TABLE IF NOT EXISTS users(id text PRIMARY KEY, name text NOT NULL, email text)",
     "CREATE TABLE IF NOT EXISTS projects(id text PRIMARY KEY, name text NOT NULL)",
@@ -53,7 +53,7 @@ MEMBERSHIP = "SELECT 1 FROM members WHERE project_id = :project AND user_id = :u
 IS_MEMBER = f"EXISTS ({MEMBERSHIP})"
 # Without a member, nobody could ever see a project again.
 HAS_OTHERS = "EXISTS (SELECT 1 FROM members WHERE project_id = :project AND user_id <> :value)"
-# The page repeats a request whose response was lost, so a repeat must add nothing.
+# The page repeats a request whose response was lost, so a repeat must not create a second row.
 ACTIONS = {
     "/create": [
         # Only a new project gets this member. Otherwise, a removed creator could return by repeating the request.

@@ -131,11 +131,11 @@ class Tenants(Leaks):
         self.install("clock", "staff", "memos")
         return ["set mine=staff", "grant mine.person=token.sub", "key memos=", "grant memos.org=mine.org and memos.person=mine.person"]
 
-    def test_a_parent_may_compare_only_its_tenant(self):
+    def test_a_parent_compares_its_tenant_across_the_rest(self):
         mine = self.create_members()
-        self.serve_rules(*mine, "grant staff.org=mine.org")
-        self.assertEqual(self.rows("staff", ANN) + self.rows("memos", ANN), ["staff/1,1,7", "staff/1,1,8", "memos/1"])
         self.refused(*mine, "grant staff.person=mine.person")
+        self.serve_as_meant(*mine, replacing="grant staff.org=mine.org")
+        self.assertEqual(self.rows("staff", ANN) + self.rows("memos", ANN), ["staff/1,1,7", "staff/1,1,8", "memos/1"])
 
     def test_a_refusal_says_which_edit_hides_rows(self):
         mine = self.create_members(key="person, org")
@@ -143,12 +143,10 @@ class Tenants(Leaks):
         self.serve_as_meant(*mine, replacing="grant staff.org=mine.org")
         self.assertEqual(self.rows("staff", ANN), ["staff/1,7,1", "staff/1,8,1"])
 
-    def test_a_claim_follows_a_chain_of_references(self):
+    def test_a_chain_of_references_replaces_no_tenant(self):
+        # `people` could just as well be roles that all tenants share.
         self.create_members()
-        self.serve_rules("grant staff.person=token.sub", "grant memos.person=token.sub")
-        self.assertEqual(self.rows("memos", "8"), ["memos/8,2", "memos/8,3"])
-        # This rule would give the members of tenant 1 a teammate's memos in tenant 2.
-        self.refused("grant staff.org=token.org", "grant memos.person=staff.person")
+        self.refused("grant staff.org=token.org", "grant memos.person=token.sub")
 
     def test_a_new_foreign_key_keeps_the_server_running(self):
         self.create_tenants(key="")
@@ -275,16 +273,6 @@ class SqliteTenantTest(Tenants, tracker.Sqlite):
         )
         self.assertIn("(tenant, assignee)", self.refused("grant jobs.owner=token.sub", "grant profiles.id=jobs.assignee"))
         self.explain(["grant jobs.owner=token.sub", "grant badges.person=jobs.assignee"])
-
-    def test_a_cycle_of_references_is_refused(self):
-        for table, other in [("seats", "desks"), ("desks", "seats")]:
-            self.commit(f"CREATE TABLE {table}(tenant, name text, PRIMARY KEY(tenant, name), FOREIGN KEY(tenant, name) REFERENCES {other})")
-        self.refused("grant seats.name=token.sub", "grant desks.tenant=token.org")
-
-    def test_references_must_agree_on_the_order(self):
-        mine = self.create_members()
-        self.commit("CREATE TABLE badges(id integer PRIMARY KEY, org integer, person integer, FOREIGN KEY(person, org) REFERENCES staff(person, org))")
-        self.refused(*mine, "grant badges.id=token.badge", "grant staff.person=mine.person")
 
     def test_a_first_id_still_needs_its_tenant(self):
         self.commit(

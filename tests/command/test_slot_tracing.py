@@ -85,6 +85,19 @@ class TracingTest(SlotTest):
         self.assertIn("may read all columns", self.messages)
         self.assertEqual(self.rows("--columns=users=tax:=masked"), [{"id": 1, "tax": "xxx"}])
 
+    def test_hidden_former_name_has_a_remedy_without_a_grant(self):
+        self.kvwatch("install", self.url, "--slot=mail", "--state", "--columns=users=name,masked")
+        self.drain(url=self.reader)
+        self.execute("INSERT INTO users VALUES(1, 0, 'ada', 'hidden', 'xxx')")
+        self.execute(MASK)
+        self.execute("ALTER TABLE users RENAME ssn TO tax; ALTER TABLE users ADD city text")
+        self.drain("--columns=users=name,tax:=ssn", url=self.reader, status=1)
+        self.assertIn("`tax:=`", self.messages)
+        self.kvwatch("install", self.url, "--slot=mail", "--load=users")
+        rows = [line["row"] for line in self.drain("--columns=users=name,tax:=", url=self.reader) if line.get("row")]
+        self.assertEqual(rows[-1], {"id": 1, "name": "ada", "tax": "xxx"})
+        self.assertNotIn("hidden", str(rows))
+
     def test_new_default_beside_unlisted_migrations_has_a_remedy(self):
         self.kvwatch("install", self.url, "--slot=mail", "--state", "--columns=users=name,masked")
         self.drain(url=self.reader)

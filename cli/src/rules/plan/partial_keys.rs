@@ -3,8 +3,6 @@
 //! In the foreign key `(tenant, project)`, `tenant` is the *scope* of `project`: a project's value means something only
 //! within its tenant. A rule that compares a column must also compare its scope, test it, or name it after `across`.
 
-use std::collections::HashSet;
-
 use kvwatch_rows::schema::ForeignKey;
 
 use super::edit::rewrite;
@@ -46,32 +44,28 @@ impl Planner<'_> {
             }
         }
         let edit = rewrite(&meant, &flag.table, None);
-        let text = first? + &format!(". If you mean it, write `{edit}`, which keeps them");
+        let text = format!(
+            "{}. If you mean it, write `{edit}`, which keeps them",
+            first?
+        );
         Some(Leak::new(&rule.label, text, Vec::new()))
     }
 
     /// The scopes in a rule such as `projects.slug=seen.slug`, where `seen` is another name for `projects`.
     ///
-    /// The schema lacks the order of a primary key. Unless the foreign keys that reference the table show that the
-    /// compared columns come first, each other column except `id` may be a scope.
+    /// The schema lacks the order of a primary key, so each of its columns except `id` may be a scope.
     fn primary_scopes(&self, rule: &Rule, flag: &RuleFlag) -> Option<Vec<Scope>> {
         let (source, tables) = (self.policy.source(rule)?, &self.policy.tables);
-        let table = &tables[rule.table].original;
         let key = || self.key(rule.table).map(|column| &column.name);
         let pairs = rule.joined.iter().zip(&source.columns);
         let same = pairs.filter_map(|(own, (other, _))| (own.name == *other).then_some(other));
-        let same = Vec::from_iter(same.filter(|name| key().any(|column| column == *name)));
-        let name = same.iter().max_by_key(|name| is_id(name))?;
-        let columns = self.catalog.columns.as_ref()?.values().flatten();
-        let keys = columns.flat_map(|column| &column.foreign_keys);
-        let references = keys.filter(|key| key.table == *table);
-        let first = Vec::from_iter(references.flat_map(|key| key.columns.iter().take(same.len())));
-        let is_tenant = !first.is_empty() && first.iter().all(|(_, name)| same.contains(&name));
+        let same = same.filter(|name| key().any(|column| column == *name));
+        let name = same.max_by_key(|name| is_id(name))?;
         // Through a parent, such a rule means the same row. Through a membership, as in `members.project=mine.project`,
-        // it means the other rows with that value, and so does a rule on the tenant alone.
+        // it means the other rows with that value.
         let mut parents = self.policy.rules.iter().filter_map(Rule::parent);
-        let means_same_row = !is_tenant && parents.any(|parent| parent.table == source.table);
-        if !(means_same_row || is_id(name)) || tables[source.table].original != *table {
+        let means_same_row = is_id(name) || parents.any(|parent| parent.table == source.table);
+        if !means_same_row || tables[source.table].original != tables[rule.table].original {
             return None;
         }
         let whole = self.same_row(rule.table, &flag.table, self.typed_name(source.table));
@@ -90,17 +84,14 @@ impl Planner<'_> {
         };
         let mut scopes = Vec::new();
         for Compared { name, .. } in rule.compared() {
-            let place = rule.joined.iter().position(|own| own.name == *name);
-            // Only a claim gains from a chain of references. With `stock(tenant, item)` and a shared table of items,
-            // `orders.item=stock.item` would still match the orders of other tenants.
-            let is_global = place.is_none() && self.is_global(table, name, &mut HashSet::new());
             // The rule's table has the foreign key, as in `tasks.project=projects.id`.
-            let has_whole_key = self.foreign_keys(table, name).iter().any(is_whole);
-            if !has_whole_key && !is_global {
-                for (key, (own, _)) in self.earlier_columns(table, name) {
+            let has_whole_key = self.foreign_keys(rule.table, name).iter().any(is_whole);
+            if !has_whole_key {
+                for (key, (own, _)) in self.earlier_columns(rule.table, name) {
                     scopes.push((own.clone(), describe(table, name, key)));
                 }
             }
+            let place = rule.joined.iter().position(|own| own.name == *name);
             let Some((source, place)) = self.policy.source(rule).zip(place) else {
                 continue;
             };
@@ -109,11 +100,11 @@ impl Planner<'_> {
             // `tasks.project=members.project`, it counts unless the rule compares a whole primary or foreign key.
             let is_own_key = self.key(rule.table).map(|column| &column.name).eq([name]);
             let is_exact = has_whole_key || is_own_key || self.identifies_row(source);
-            let holder = &self.policy.tables[source.table].original;
-            for (key, (own, referenced)) in self.earlier_columns(holder, other) {
+            for (key, (own, referenced)) in self.earlier_columns(source.table, other) {
                 let is_compared = source.columns.iter().any(|(name, _)| name == own);
                 // In the referenced table, only the referenced column is the tenant: `projects.home=members.tenant` scopes nothing.
                 if key.table.eq_ignore_ascii_case(table) || (!is_compared && !is_exact) {
+                    let holder = &self.policy.tables[source.table].original;
                     scopes.push((referenced.clone(), describe(holder, other, key)));
                 }
             }
@@ -122,8 +113,8 @@ impl Planner<'_> {
     }
 
     /// The pairs of columns that precede a column in its foreign keys. A column that is unique by itself needs none.
-    fn earlier_columns(&self, table: &str, name: &str) -> Vec<(&ForeignKey, &(String, String))> {
-        let keys_of = |name: &str| self.foreign_keys(table, name).iter();
+    fn earlier_columns(&self, nth: usize, name: &str) -> Vec<(&ForeignKey, &(String, String))> {
+        let keys_of = |name: &str| self.foreign_keys(nth, name).iter();
         let mut earlier = Vec::new();
         for key in keys_of(name).filter(|_| !keys_of(name).any(|key| key.is_unique_alone)) {
             // In `(project, tenant)`, a `project` that references `id` or a unique column counts as the last one.
@@ -136,19 +127,8 @@ impl Planner<'_> {
         earlier
     }
 
-    /// Whether references lead from a column to a unique one, as from `tasks.assignee` through `members.user_id` to
-    /// `users.id`. The catalog has only followed tables, so the chain ends at any other. `seen` ends a cycle.
-    fn is_global(&self, table: &str, name: &str, seen: &mut HashSet<[String; 2]>) -> bool {
-        let is_new = seen.insert([table, name].map(String::from));
-        let mut keys = self.foreign_keys(table, name).iter().filter(|_| is_new);
-        keys.any(|key| {
-            let mut pairs = key.columns.iter().filter(|(own, _)| own == name);
-            key.is_unique_alone || pairs.any(|(_, next)| self.is_global(&key.table, next, seen))
-        })
-    }
-
-    fn foreign_keys(&self, table: &str, name: &str) -> &[ForeignKey] {
-        let columns = self.catalog.get(table);
+    fn foreign_keys(&self, nth: usize, name: &str) -> &[ForeignKey] {
+        let columns = self.catalog.get(&self.policy.tables[nth].original);
         let column = columns.and_then(|all| all.iter().find(|column| column.name == name));
         column.map_or(&[], |column| &column.foreign_keys)
     }

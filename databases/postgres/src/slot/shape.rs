@@ -197,7 +197,7 @@ impl Relation {
                 )),
                 Place::Hidden => return Err(self.unfit(format!(
                     "the role may not read the chosen column {name:?} in its next change. If that column had another name or was \
-                     dropped, consume the change as a role that may read all columns. On a slot with a state, you can instead write `{name}:=` in --columns, and then load the table"
+                     dropped, consume the change as a role that may read all columns. On a slot with a state, you can instead replace its former name in --columns by `{name}:=`, and then load the table. If the column was dropped, leave it out"
                 ))),
                 Place::Dropped => return Err(self.unfit(format!(
                     "the chosen column {name:?} was dropped: in the list of --columns, leave it out, or replace it by `SUCCESSOR:={name}`"
