@@ -281,7 +281,7 @@ impl Watcher {
         Ok(self.pop_all())
     }
 
-    /// Turns this into a [`Stream`] of transactions. Each item is a `Vec` with the matching events of one transaction,
+    /// Turns this into a [`Stream`](futures_core::Stream) of transactions. Each item is a `Vec` with the matching events of one transaction,
     /// in order. After you have handled an item, save the watcher's bookmark, `stream.get_ref().bookmark()`. It never
     /// stands in the middle of a transaction.
     ///

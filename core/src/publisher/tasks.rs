@@ -43,10 +43,10 @@ use crate::sync::catch_panic;
 ///
 /// - With `publish_async` and `publish_transaction_async`, the engine assigns the revision, and watchers get a lag at
 ///   once. An engine with a [`Lineage`](crate::Lineage) or a [`Replay`](crate::Replay) source ends with
-///   [`EndReason::Unpublished`] instead, because it no longer knows the store's next revision.
+///   [`EndReason::Unpublished`](crate::EndReason::Unpublished) instead, because it no longer knows the store's next revision.
 /// - With `publish_transactions_async` and `resync_async`, the store assigns the revisions, so you can publish them
 ///   again. If a later publish skips them, it reports them as [lost](Self::lost). If the publisher shuts down first,
-///   watchers end with [`EndReason::Unpublished`].
+///   watchers end with [`EndReason::Unpublished`](crate::EndReason::Unpublished).
 impl Publisher {
     /// The async version of [`publish`](Self::publish).
     ///
