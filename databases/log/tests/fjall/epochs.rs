@@ -85,6 +85,8 @@ fn restore_resets_running_processes() {
 fn replay_never_crosses_a_restore() {
     let no_history = kvwatch::Builder::new().history_events(0);
     let (probe, _follower, hub) = with_three_commits(shared().engine(no_history));
+    // Until the commits are dispatched, a watcher could get them without the log.
+    hub.wait_for(3, TIMEOUT).unwrap();
     let mut behind = watch_all(&hub);
     restore(&probe);
     let (writer, _) = probe.open(shared().restored(true));
