@@ -254,8 +254,8 @@ class ExampleTest(CommandTest):
     def test_unsaved_writes_never_cover_the_focus(self):
         self.fail_writes_on_a_phone()
         is_on_top = "const { x, bottom } = document.activeElement.getBoundingClientRect(); return document.elementFromPoint(x + 5, bottom - 5) === document.activeElement"
-        for key in [Keys.TAB] * 42 + [Keys.SHIFT + Keys.TAB] * 42:
-            browser().switch_to.active_element.send_keys(key)
+        for stroke in [Keys.TAB] * 42 + [Keys.SHIFT + Keys.TAB] * 42:
+            browser().switch_to.active_element.send_keys(stroke)
             self.assertTrue(script(is_on_top))
 
     def test_every_write_looks_pending(self):
