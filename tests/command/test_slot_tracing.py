@@ -60,6 +60,16 @@ class TracingTest(SlotTest):
         for old_name in ["ssn", "masked"]:
             self.assertEqual(self.drain(f"--columns=users=title:={old_name}", url=self.reader, status=1), [])
 
+    def test_new_column_inherits_no_dropped_secret(self):
+        self.execute("ALTER TABLE users ADD tax text DEFAULT 'hidden'")
+        self.after_insert("ALTER TABLE users DROP tax, ADD last4 text")
+        # A deployment may grant only the new column, or all columns again.
+        for columns in ["last4", "id, name, masked, last4"]:
+            self.execute(f"GRANT SELECT({columns}) ON users TO reader")
+            self.assertEqual(self.drain("--columns=users=name,last4:=tax", url=self.reader, status=1), [])
+            self.assertIn("`last4:=`", self.messages)
+        self.assertEqual(self.rows("--columns=users=name,last4:=", url=self.reader), [{"id": 1, "name": "ada"}])
+
     def test_contrary_former_names_show_no_secret(self):
         self.after_insert(RETYPE, MASK)
         self.assertIn("several names", self.refusal("--columns=users=ssn:=masked,ssn:=ssn"))

@@ -133,7 +133,8 @@ impl ChosenColumn {
         // These are positions in the change.
         let pair = current.and_then(|column| find_pair(identities, column));
         let namesake = names.iter().position(|name| *name == self.name);
-        let former = former_positions(access, names, former_names);
+        let find = |name: &String| find_former(access, names, name);
+        let former = BTreeSet::from_iter(former_names.iter().flatten().filter_map(find));
         let doubt = current.and_then(|column| doubts.get(&column.number));
         let if_readable =
             |position: usize| match identities[position].is_readable(names[position], access) {
@@ -196,18 +197,6 @@ impl ChosenColumn {
     }
 }
 
-/// The positions of the former names that a change has.
-fn former_positions(
-    access: &Access,
-    names: &[&str],
-    former_names: &[Option<String>],
-) -> BTreeSet<usize> {
-    let former_names = former_names.iter().flatten();
-    former_names
-        .filter_map(|name| find_former(access, names, name))
-        .collect()
-}
-
 /// Whether a column that is in `doubt` may have this position.
 fn fits(doubt: Option<&Range<usize>>, position: usize) -> bool {
     doubt.is_some_and(|range| range.contains(&position))
@@ -223,7 +212,8 @@ fn by_former_name(
     doubt: Option<&Range<usize>>,
 ) -> Place {
     // The table has the former name again, so that name may mean another column, unless the position leaves no choice.
-    let may_be_elsewhere = doubt.is_some_and(|range| *range != (position..position + 1));
+    let places = || (0..names.len()).filter(|place| fits(doubt, *place));
+    let may_be_elsewhere = doubt.is_some() && !places().eq([position]);
     if access.has_column(names[position]) && (pair.is_some() || may_be_elsewhere) {
         return Place::Contested;
     }
@@ -232,11 +222,11 @@ fn by_former_name(
     if !settles && !rivals.is_empty() {
         return Place::Contested;
     }
-    // The catalog no longer has the rights to a dropped column, so the role must be able to read all columns. Otherwise, no other
-    // lost name may fit: after `DROP ssn`, `RENAME masked TO ssn` and `RENAME ssn TO tax`, the true `tax:=ssn` would find the secret.
-    let is_lost = |other: &usize| fits(doubt, *other) && !access.has_column(names[*other]);
-    let mut lost = (0..names.len()).filter(is_lost);
-    if access.hides_nothing() || (settles && lost.all(|other| other == position)) {
+    // The catalog no longer has the rights to a dropped column, so the role must be able to read all columns. Otherwise, the column
+    // must not be new, or `last4:=ssn` would find the secret after `DROP ssn` and `ADD last4`. No other lost name may fit either:
+    // after `DROP ssn`, `RENAME masked TO ssn` and `RENAME ssn TO tax`, the true `tax:=ssn` would find the secret.
+    let is_only = places().all(|other| other == position || access.has_column(names[other]));
+    if access.hides_nothing() || (settles && is_only && !fits(doubt, names.len())) {
         Place::At(position)
     } else {
         Place::Hidden

@@ -21,7 +21,7 @@ use crate::catalog::choice::Columns;
 /// `None` is a dropped column.
 type Candidate<'a> = Option<&'a CurrentColumn>;
 
-/// The positions that each column in doubt may have in a change, by the column's number.
+/// The positions that each column in doubt may have in a change, by the column's number. A position after the last one says that it may be new.
 pub(super) type Doubts = BTreeMap<u16, Range<usize>>;
 
 #[derive(Clone)]
@@ -120,15 +120,20 @@ fn find_doubts(
     }
     // A change that has a column also has each live column before it, and any number of the dropped ones.
     let mut first = 0;
+    // The number of names that earlier candidates may account for, if no column has taken the name of another.
+    let mut earlier = 0;
     for (last, column) in candidates.iter().enumerate() {
+        let may_be_new = earlier >= open.len() && start + open.len() == names.len();
+        let namesake = column.and_then(|column| open.iter().position(|name| *name == column.name));
+        earlier = namesake.unwrap_or(earlier) + 1;
         let Some(column) = column else { continue };
-        let is_in_place = first == last && open.get(first) == Some(&&*column.name);
-        let is_new = first >= open.len() && !open.contains(&&*column.name);
+        let is_in_place = first == last && namesake == Some(first);
+        let is_new = first >= open.len() && namesake.is_none();
         // The stream flags the columns of a key.
         if shows(column) && column.in_key.is_none() && !is_in_place && !is_new {
             // Each later name needs a later candidate.
             let lowest = first.max((open.len() + last).saturating_sub(candidates.len()));
-            let end = open.len().min(last + 1);
+            let end = (open.len() + usize::from(may_be_new)).min(last + 1);
             doubts.insert(column.number, start + lowest..start + end);
         }
         first += 1;
