@@ -52,7 +52,8 @@ async fn get(client: &Client) -> Result<bytes::Bytes, Status> {
         ..RangeRequest::default()
     };
     let response = client.kv().range(request).await?.into_inner();
-    assert_eq!(response.header.unwrap().member_id, 2);
+    let header = response.header.unwrap();
+    assert_eq!((header.cluster_id, header.member_id), (7, 2));
     Ok(response.kvs[0].value.clone())
 }
 
@@ -65,7 +66,7 @@ fn guide_shows_these_services() {
 #[tokio::test]
 async fn follower_serves_only_current_reads() {
     let database = Database(Arc::new(Mutex::new(Snapshot::at(5))));
-    let (publisher, hub) = Builder::new().epoch(1).start_revision(5).spawn().unwrap();
+    let (publisher, hub) = Builder::new().epoch(7).start_revision(5).spawn().unwrap();
     let (raft, committed) = mpsc::channel(16);
     tokio::spawn(apply(publisher, database.clone(), committed));
     let leader_index = Arc::new(AtomicU64::new(5));

@@ -4,6 +4,7 @@ where
     F: Future<Output = Result<Revision, Error>> + Send + 'static,
 {
     let mut identity = Identity::default();
+    identity.cluster_id = mirror.hub().epoch();
     identity.member_id = node_id;
     let hub = mirror.hub();
     let barrier = move || {
