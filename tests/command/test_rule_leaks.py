@@ -131,11 +131,20 @@ class Tenants(Leaks):
         self.install("clock", "staff", "memos")
         return ["set mine=staff", "grant mine.person=token.sub", "key memos=", "grant memos.org=mine.org and memos.person=mine.person"]
 
-    def test_a_parent_compares_its_tenant_across_the_rest(self):
+    def test_a_parent_may_compare_only_its_tenant(self):
         mine = self.create_members()
         self.refused(*mine, "grant staff.person=mine.person")
-        self.serve_as_meant(*mine, replacing="grant staff.org=mine.org")
+        self.serve_rules(*mine, "grant staff.org=mine.org")
         self.assertEqual(self.rows("staff", ANN) + self.rows("memos", ANN), ["staff/1,1,7", "staff/1,1,8", "memos/1"])
+
+    def test_the_primary_key_has_its_own_order(self):
+        self.commit(
+            "CREATE TABLE pages(slug text, tenant integer, owner integer, PRIMARY KEY(tenant, slug))",
+            "CREATE TABLE lines(id integer PRIMARY KEY, page text, tenant integer, FOREIGN KEY(page, tenant) REFERENCES pages(slug, tenant))",
+        )
+        seen = ["set seen=pages", "grant seen.owner=token.sub", "key lines=", "grant lines.page=seen.slug and lines.tenant=seen.tenant"]
+        self.explain([*seen, "grant pages.tenant=seen.tenant"])
+        self.assertIn("part of the primary key", self.explain([*seen, "grant pages.slug=seen.slug"], status=1))
 
     def test_a_refusal_says_which_edit_hides_rows(self):
         mine = self.create_members(key="person, org")

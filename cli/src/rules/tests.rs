@@ -41,7 +41,7 @@ impl Server {
         args.read_rules().unwrap();
         let columns = ["id", "a", "b"].map(|name| Column {
             name: name.into(),
-            is_key: name == "id",
+            in_key: (name == "id").then_some(0),
             ..Column::default()
         });
         let schema = Schema::default();

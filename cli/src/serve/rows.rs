@@ -111,7 +111,7 @@ fn check_order(start: &RowKey, origin: &Origin) -> Result<(), String> {
     let leading =
         leading.filter_map(|(name, _)| find_column(&columns, name, |column| &column.name));
     let fixed = Vec::from_iter(leading.clone().take(start.len()));
-    let mut in_keys = leading.chain(columns.iter().filter(|column| column.is_key));
+    let mut in_keys = leading.chain(columns.iter().filter(|column| column.in_key.is_some()));
     match in_keys.find(|column| !fixed.contains(column) && !is_ordered(column)) {
         None => Ok(()),
         Some(Column {

@@ -44,7 +44,7 @@ pub(crate) fn published_columns(table: &Table) -> impl Iterator<Item = Column> {
             name: column.name.clone(),
             type_name: column.type_name.clone(),
             kind: kind_of(column.kind),
-            is_key: table.key.contains(&nth),
+            in_key: table.key.iter().position(|own| *own == nth),
             labels: column.labels.clone(),
             is_primary: table.has_primary_key && table.key.contains(&nth),
             is_unique: column.is_unique,

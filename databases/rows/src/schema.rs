@@ -77,8 +77,8 @@ pub struct Column {
     pub type_name: String,
     /// The declared type.
     pub kind: Kind,
-    /// Whether keys show its value.
-    pub is_key: bool,
+    /// Its place in the database's key, from 0, if keys show its value.
+    pub in_key: Option<usize>,
     /// The values of an enum. Other types have none.
     pub labels: Vec<String>,
     /// Whether it belongs to a declared primary key, rather than to a unique index that serves as the key.

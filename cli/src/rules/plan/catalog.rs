@@ -40,7 +40,7 @@ impl Catalog {
                 if columns.iter().all(|column| column.name != old.name) {
                     lost.insert((table.clone(), old.name.clone()));
                     columns.push(Column {
-                        is_key: false,
+                        in_key: None,
                         ..old.clone()
                     });
                 }

@@ -3,7 +3,7 @@
 //! In the foreign key `(tenant, project)`, `tenant` is the *scope* of `project`: a project's value means something only
 //! within its tenant. A rule that compares a column must also compare its scope, test it, or name it after `across`.
 
-use kvwatch_rows::schema::ForeignKey;
+use kvwatch_rows::schema::{Column, ForeignKey};
 
 use super::edit::rewrite;
 use super::error::Leak;
@@ -52,15 +52,17 @@ impl Planner<'_> {
     }
 
     /// The scopes in a rule such as `projects.slug=seen.slug`, where `seen` is another name for `projects`.
-    ///
-    /// The schema lacks the order of a primary key, so each of its columns except `id` may be a scope.
     fn primary_scopes(&self, rule: &Rule, flag: &RuleFlag) -> Option<Vec<Scope>> {
         let (source, tables) = (self.policy.source(rule)?, &self.policy.tables);
-        let key = || self.key(rule.table).map(|column| &column.name);
-        let pairs = rule.joined.iter().zip(&source.columns);
-        let same = pairs.filter_map(|(own, (other, _))| (own.name == *other).then_some(other));
-        let same = same.filter(|name| key().any(|column| column == *name));
-        let name = same.max_by_key(|name| is_id(name))?;
+        // As in a foreign key, `id` counts as the last column.
+        let mut key = Vec::from_iter(self.key(rule.table));
+        key.sort_by_key(|column| (is_id(&column.name), column.in_key));
+        let is_compared = |column: &&Column| {
+            let mut pairs = rule.joined.iter().zip(&source.columns);
+            pairs.any(|(own, (other, _))| own.name == column.name && *other == column.name)
+        };
+        let last = key.iter().rposition(is_compared)?;
+        let name = &key[last].name;
         // Through a parent, such a rule means the same row. Through a membership, as in `members.project=mine.project`,
         // it means the other rows with that value.
         let mut parents = self.policy.rules.iter().filter_map(Rule::parent);
@@ -72,8 +74,8 @@ impl Planner<'_> {
         let problem = format!(
             "`{name}` is only a part of the primary key, so users would also get each other row with the same `{name}`: compare `{whole}`, which hides those rows"
         );
-        let scope = |name: &String| (name.clone(), problem.clone());
-        Some(key().filter(|name| !is_id(name)).map(scope).collect())
+        let scope = |column: &&Column| (column.name.clone(), problem.clone());
+        Some(key[..last].iter().map(scope).collect())
     }
 
     /// The scopes of the compared columns, in the foreign keys of both tables.

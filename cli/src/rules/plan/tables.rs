@@ -244,7 +244,8 @@ impl<'a> Planner<'a> {
     /// The columns of the database's key.
     pub(super) fn key(&self, nth: usize) -> impl Iterator<Item = &'a Column> + use<'a> {
         let columns = self.catalog.get(&self.policy.tables[nth].original);
-        columns.into_iter().flatten().filter(|column| column.is_key)
+        let columns = columns.into_iter().flatten();
+        columns.filter(|column| column.in_key.is_some())
     }
 
     /// The tables with columns before their primary key.

@@ -133,7 +133,7 @@ fn schema_describes_keys_and_arrays() {
         .spawn()
         .unwrap();
     let [t, u] = ["t", "u"].map(|table| driver.schema().get(table).unwrap());
-    assert!(t[0].is_primary && !t[1].is_primary && u[0].is_key && !u[0].is_primary);
+    assert!(t[0].is_primary && !t[1].is_primary && u[0].in_key == Some(0) && !u[0].is_primary);
     let elements = Vec::from_iter(t.iter().map(|column| column.element));
     assert_eq!(
         elements,

@@ -113,7 +113,7 @@ impl Column {
             name: self.name.clone(),
             type_name: self.kind.to_lowercase(),
             kind,
-            is_key: self.key > 0,
+            in_key: usize::try_from(self.key - 1).ok(),
             is_primary: self.is_primary,
             ..declared::Column::default()
         }

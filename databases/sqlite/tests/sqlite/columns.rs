@@ -402,7 +402,7 @@ fn schema_describes_primary_and_foreign_keys() {
     let (_hub, polled) = polled.table("u").unwrap().spawn().unwrap();
     for schema in [logged.schema(), polled.schema()] {
         let [t, u] = ["t", "u"].map(|table| schema.get(table).unwrap());
-        assert!(t[0].is_primary && !t[1].is_primary && u[0].is_key && !u[0].is_primary);
+        assert!(t[0].is_primary && !t[1].is_primary && u[0].in_key == Some(0) && !u[0].is_primary);
         let pairs = [("y", "b"), ("x", "a")];
         assert_eq!(t[0].foreign_keys, [key("p", &pairs, true)]);
         assert_eq!(t[1].foreign_keys, [key("p", &pairs, false)]);
