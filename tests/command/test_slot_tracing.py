@@ -70,6 +70,10 @@ class TracingTest(SlotTest):
             self.assertIn("`last4:=`", self.messages)
         self.assertEqual(self.rows("--columns=users=name,last4:=", url=self.reader), [{"id": 1, "name": "ada"}])
 
+    def test_column_after_a_replaced_one_may_be_new(self):
+        self.after_insert("ALTER TABLE users DROP ssn, DROP masked, ADD ssn int, ADD last4 text; GRANT SELECT(last4) ON users TO reader")
+        self.assertEqual(self.drain("--columns=users=name,last4:=masked", url=self.reader, status=1), [])
+
     def test_contrary_former_names_show_no_secret(self):
         self.after_insert(RETYPE, MASK)
         self.assertIn("several names", self.refusal("--columns=users=ssn:=masked,ssn:=ssn"))

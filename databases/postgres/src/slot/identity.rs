@@ -122,8 +122,10 @@ fn find_doubts(
     let mut first = 0;
     // The number of names that earlier candidates may account for, if no column has taken the name of another.
     let mut earlier = 0;
+    let mut may_be_new = false;
     for (last, column) in candidates.iter().enumerate() {
-        let may_be_new = earlier >= open.len() && start + open.len() == names.len();
+        // If one column may be new, so may all later ones.
+        may_be_new |= earlier >= open.len() && start + open.len() == names.len();
         let namesake = column.and_then(|column| open.iter().position(|name| *name == column.name));
         earlier = namesake.unwrap_or(earlier) + 1;
         let Some(column) = column else { continue };
