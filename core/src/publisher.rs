@@ -48,7 +48,8 @@ pub use without_waiting::Lossy;
 /// | has no revisions, and changes several keys atomically | [`publish_transaction`](Self::publish_transaction) | [`publish_transaction_async`](Self::publish_transaction_async) |
 /// | has no revisions, is in this process, and can fail to commit | [`commit`](Self::commit) | [`commit`](Self::commit) within `spawn_blocking` |
 /// | numbers its commits, as a Raft log does | [`publish_transactions`](Self::publish_transactions) | [`publish_transactions_async`](Self::publish_transactions_async) |
-/// | has installed a snapshot | [`resync`](Self::resync) | [`resync_async`](Self::resync_async) |
+/// | has installed a snapshot, and knows what has changed | [`resync`](Self::resync) | [`resync_async`](Self::resync_async) |
+/// | has installed a snapshot, and does not know what has changed | [`lost`](Self::lost) | [`lost`](Self::lost) |
 /// | lends its keys and values as slices | [`draft`](Self::draft) | [`draft`](Self::draft) |
 /// | must know before its commit that the publish will not wait | [`reserve`](Self::reserve) | [`reserve_async`](Self::reserve_async) |
 /// | would rather fail than wait | [`try_publish`](Self::try_publish), [`publish_timeout`](Self::publish_timeout) | [`try_publish`](Self::try_publish) |
