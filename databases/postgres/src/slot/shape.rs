@@ -196,8 +196,8 @@ impl Relation {
                     self.name
                 )),
                 Place::Hidden => return Err(self.unfit(format!(
-                    "the role may not read the column that would give the chosen column {name:?} its value in the next change. If that column was renamed or dropped, and its values are no secret, consume the change as a role that may read all columns. \
-                     To deliver the change without that value, write `{name}:=` in --columns in place of the former name, or leave {name:?} out if it was dropped. On a slot with a state, then load the table"
+                    "the role may not read the column that would give the chosen column {name:?} its value in the next change. If that column was renamed or dropped, and its values are no secret, consume the change as a role that may read all columns, with --columns for each table that has secrets. \
+                     To deliver all waiting changes without that value, write `{name}:=` in --columns in place of the former name, or leave {name:?} out if it was dropped. On a slot with a state, then load the table"
                 ))),
                 Place::Dropped => return Err(self.unfit(format!(
                     "the chosen column {name:?} was dropped: in the list of --columns, leave it out, or replace it by `SUCCESSOR:={name}`"
