@@ -106,7 +106,7 @@ pub(super) fn speed(rows: &[Row], machine: &str) -> String {
          applies them, and tasks watch. Its figures are means over 14 shapes, with up to 100,000 watchers.\n\n\
          - *d-engine* is the watch manager of the Raft engine `d-engine-core`.\n\
          {definitions}\n\
-         The last two rows are kvwatch's worst losses. On an idle runtime, it wakes a second worker, so that a watcher that blocks cannot stall the publisher.\n\
+         The last two rows are two of kvwatch's largest losses. On an idle runtime, it wakes a second worker, so that a watcher that blocks cannot stall the publisher.\n\
          Two busy workers accept only about 10,000 wakes per second from other threads, so \
          [give such watchers a runtime of their own](docs/library/guarantees.md#a-thread-wakes-tasks-on-a-busy-tokio-runtime).\n\
          If all cores are busy, kvwatch's p99 latency can reach milliseconds where a channel's stays at microseconds.\n\
