@@ -226,7 +226,8 @@ fn by_former_name(
     // must not be new, or `last4:=ssn` would find the secret after `DROP ssn` and `ADD last4`. No other lost name may fit either:
     // after `DROP ssn`, `RENAME masked TO ssn` and `RENAME ssn TO tax`, the true `tax:=ssn` would find the secret.
     let is_only = places().all(|other| other == position || access.has_column(names[other]));
-    if access.hides_nothing() || (settles && is_only && !fits(doubt, names.len())) {
+    let may_be_new = fits(doubt, names.len());
+    if access.hides_nothing() || (settles && is_only && !may_be_new) {
         Place::At(position)
     } else {
         Place::Hidden

@@ -21,7 +21,8 @@ use crate::catalog::choice::Columns;
 /// `None` is a dropped column.
 type Candidate<'a> = Option<&'a CurrentColumn>;
 
-/// The positions that each column in doubt may have in a change, by the column's number. A position after the last one says that it may be new.
+/// The positions that each column in doubt may have in a change, by the column's number.
+/// If the column may be newer than the change, its range extends past the change's last position.
 pub(super) type Doubts = BTreeMap<u16, Range<usize>>;
 
 #[derive(Clone)]
