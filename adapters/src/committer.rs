@@ -41,7 +41,7 @@ use kvwatch_core::{
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let database = Database::default();
 ///
-/// let (publisher, hub) = Builder::new().spawn()?;
+/// let (publisher, hub) = Builder::new().last_commit(0).spawn()?;
 /// let mut watcher = hub.watch("port")?;
 /// let reader = database.clone();
 /// let read_revision = move || reader.clone().revision();
@@ -81,7 +81,7 @@ pub struct Committer<E> {
 impl<E: Send + 'static> Committer<E> {
     /// Returns a committer, and the task that you must spawn. The task ends with the engine, and returns the reason.
     ///
-    /// - `publisher` must [start](crate::Builder::start_revision) at the store's last commit.
+    /// - `publisher` must start at the store's [last commit](crate::Builder::last_commit).
     /// - `read_revision` returns the revision of the store's last commit. Read it from the server that you write to,
     ///   because a replica that is behind would cause a reset. The read must wait for any running commit. Otherwise
     ///   it could miss a commit that has reported an error, but still takes effect.

@@ -60,20 +60,17 @@
 //! or reload, and the view's revision never goes backwards. The driver applies all available events
 //! together, so not every revision gets its own view.
 //!
-//! These promises are exact if the store passes its own revision to each publish. The mirror then *trusts* the revision
-//! of a read: it skips the events up to that revision. It decides by the store's calls:
+//! These promises are exact if the store passes its own revision to each publish, and starts its engine with
+//! [`Builder::last_commit`](crate::Builder::last_commit). The mirror then *trusts* the revision of a read: it skips the
+//! events up to that revision. On an engine without `last_commit`, the mirror decides by the store's calls:
 //!
-//! - `publish_transactions`, `resync` and a draft with `at` pass the store's revisions. The mirror trusts reads from
+//! - `publish_transactions`, `resync` and `Draft::at` pass the store's revisions. The mirror trusts reads from
 //!   the first such call on.
 //! - `commit`, `publish`, `publish_transaction` and a draft without `at` let the engine assign the revision. After one
 //!   such call, mirrors of that engine never trust a read again, even if the engine has a replay source or sparse revisions.
 //! - Before the first publish, the mirror trusts reads only with a source, a `Committer`, sparse revisions or a
 //!   [`Replay`](crate::Replay) source. An `epoch` or a lineage does not show who will choose the revisions, and a wrong
 //!   guess would skip events.
-//!
-//! If your store passes its own revisions, and a mirror may read during the engine's first commit, call
-//! `publish_transactions(publishing::Entries::new())` once at the start. That call publishes nothing, and makes the
-//! mirror trust that read.
 //!
 //! If the engine assigns the revisions, as with `commit` and `publish`, the store counts differently or not at all, so
 //! the mirror does not judge the number of a read. It takes the read as current, applies the events that were published
@@ -99,6 +96,7 @@ mod driver;
 mod error;
 mod handle;
 mod in_memory;
+mod judge;
 mod map;
 mod options;
 mod pack;

@@ -223,11 +223,32 @@ impl Builder {
         self
     }
 
-    /// Sets the store's *last committed* revision, unlike [`WatchOptions::start_revision`](crate::WatchOptions::start_revision),
-    /// which sets the first one to deliver. Default: 0.
+    /// Starts at the store's last commit, and declares that the store numbers its commits, as a Raft log does. Pass 0 for
+    /// a new store.
     ///
-    /// The next transaction gets a higher revision. Revisions up to `last_committed`
-    /// count as compacted, unless a [`Replay`](crate::Replay) source has them.
+    /// The store then passes each revision to [`Publisher::publish_transactions`] or [`Draft::at`](crate::Draft::at), and
+    /// a publish without one fails with [`MissingRevision`](crate::PublishErrorKind::MissingRevision). Mirrors and
+    /// [`Watcher::skip_to`](crate::Watcher::skip_to) trust the revision of every read. Revisions up to `revision` count as
+    /// compacted, unless a [`Replay`](crate::Replay) source has them.
+    ///
+    /// ```
+    /// # use kvwatch_core::{Builder, Change};
+    /// // The store was closed at revision 40.
+    /// let (mut publisher, _hub) = Builder::new().last_commit(40).spawn()?;
+    /// assert!(publisher.publish(Change::put("a", "1")).is_err());
+    /// publisher.publish_transactions([(41, [Change::put("a", "1")])])?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn last_commit(mut self, revision: Revision) -> Self {
+        self.config.store_numbers = true;
+        self.start_revision(revision)
+    }
+
+    /// Sets the revision *after* which the engine numbers transactions, unlike
+    /// [`WatchOptions::start_revision`](crate::WatchOptions::start_revision), which sets the first one to deliver.
+    /// Default: 0. A store that passes its own revisions calls [`last_commit`](Self::last_commit) instead.
+    ///
+    /// Revisions up to `last_committed` count as compacted, unless a [`Replay`](crate::Replay) source has them.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -278,7 +299,7 @@ impl Builder {
     /// # use kvwatch_core::Builder;
     /// // Chosen when the store was created, and kept in it.
     /// let epoch = 0x5eed;
-    /// let (_publisher, hub) = Builder::new().epoch(epoch).start_revision(40).spawn()?;
+    /// let (_publisher, hub) = Builder::new().epoch(epoch).last_commit(40).spawn()?;
     /// assert_eq!(hub.bookmark().to_string(), "5eed-40");
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
@@ -289,7 +310,8 @@ impl Builder {
 
     /// Accepts bookmarks from before a restart. Default: none.
     ///
-    /// Pass the stored [`Lineage`], and set [`start_revision`](Self::start_revision), even to 0 for a new store.
+    /// Pass the stored [`Lineage`], and set [`last_commit`](Self::last_commit) or [`start_revision`](Self::start_revision), even to 0
+    /// for a new store.
     /// Bookmarks stay valid up to that revision, and the engine refuses any that cover lost commits.
     ///
     /// The engine's revisions must equal the store's. If the engine assigns them, and a write ends without its publish,
@@ -305,7 +327,7 @@ impl Builder {
     /// # let (_publisher, before) = Builder::new().epoch(7).spawn()?;
     /// let kept = before.lineage().to_string();
     /// // The store comes back with revision 3.
-    /// let (_publisher, hub) = Builder::new().start_revision(3).continues(kept.parse()?).spawn()?;
+    /// let (_publisher, hub) = Builder::new().last_commit(3).continues(kept.parse()?).spawn()?;
     /// let after = |revision| WatchOptions::new().after(Bookmark { epoch: 7, revision });
     /// assert_eq!(hub.watch_with("a", after(3))?.start_revision(), 4);
     /// let refused = hub.watch_with("a", after(5)).unwrap_err();
@@ -319,7 +341,7 @@ impl Builder {
     }
 
     /// Returns a builder for the next engine of a restored store. The new builder has a new epoch, starts at revision
-    /// 0, and has no lineage or replay source. It copies every other option from this builder.
+    /// 0, and has no [last commit](Self::last_commit), lineage or replay source. It copies every other option from this builder.
     ///
     /// ```
     /// # use kvwatch_core::Builder;
@@ -332,6 +354,7 @@ impl Builder {
         let config = Config {
             start_revision: 0,
             has_start_revision: false,
+            store_numbers: false,
             has_lineage: false,
             epochs: Config::default().epochs,
             keys: self.config.keys.clone(),

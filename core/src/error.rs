@@ -345,6 +345,13 @@ pub enum PublishErrorKind {
         /// The missing revision.
         revision: Revision,
     },
+    /// The changes have no revision, but the store numbers its commits: it has called
+    /// [`Builder::last_commit`](crate::Builder::last_commit), [`publish_transactions`](crate::Publisher::publish_transactions)
+    /// or [`Draft::at`](crate::Draft::at). A number from the engine would collide with the store's next commit.
+    ///
+    /// Commit the changes under a revision of the store, and publish them with that revision. Under Raft, even an expiry
+    /// needs an entry in the log.
+    MissingRevision,
     /// The engine has ended.
     Closed(EndReason),
     /// The revision is not above the last one, or is above [`MAX_REVISION`].
@@ -382,6 +389,10 @@ impl fmt::Display for PublishErrorKind {
                 f,
                 "revision {revision} was refused or cancelled before and is missing here: publish it \
                  too, or report it with Publisher::lost between what is before and after it"
+            ),
+            Self::MissingRevision => f.write_str(
+                "these changes have no revision, and the engine assigns none, because the store numbers its \
+                 commits: pass the store's revision to Publisher::publish_transactions or Draft::at",
             ),
             Self::Closed(reason) => write!(f, "nothing more can be published: {reason}"),
             Self::Revision { given, .. } if *given > MAX_REVISION => {
@@ -530,8 +541,8 @@ pub enum BuildError {
         /// The given revision.
         given: Revision,
     },
-    /// The engine [continues](crate::Builder::continues) a lineage, but has no
-    /// [`start_revision`](crate::Builder::start_revision). It would accept old bookmarks that lack the store's commits.
+    /// The engine [continues](crate::Builder::continues) a lineage, but has neither a [`last_commit`](crate::Builder::last_commit)
+    /// nor a [`start_revision`](crate::Builder::start_revision). It would accept old bookmarks that lack the store's commits.
     NoStartRevision,
     /// The engine's epoch is one of the earlier epochs that it [continues](crate::Builder::continues).
     /// Do not set [`Builder::epoch`](crate::Builder::epoch), so that each start gets a new one.
@@ -561,7 +572,7 @@ impl fmt::Display for BuildError {
                  {MAX_REVISION}"
             ),
             Self::NoStartRevision => f.write_str(
-                "Builder::continues needs Builder::start_revision: pass the revision of the store's \
+                "Builder::continues needs Builder::last_commit or Builder::start_revision: pass the revision of the store's \
                  last commit. A store without revisions cannot continue a lineage",
             ),
             Self::RepeatedEpoch { given } => write!(

@@ -36,9 +36,9 @@ impl Builder {
 
 #[doc(hidden)]
 impl Publisher {
-    /// Tells mirrors, before the first publish, that the store chooses the revisions.
+    /// Declares that the store numbers its commits, as [`Builder::last_commit`] does.
     pub fn declare_store_revisions(&mut self) {
-        self.sequencer.note_numbering(Numbering::Store);
+        self.sequencer.declare_store();
     }
 
     /// Turns on [`sparse_revisions`](crate::Builder::sparse_revisions), for a source or a log that reports its own

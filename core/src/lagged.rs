@@ -9,9 +9,8 @@ use crate::change::Revision;
 /// A lag arrives in place of those events, after all older events and before all newer ones. Some
 /// revisions in the range may have had no matching event.
 ///
-/// To recover, read the store at [`last`](Self::last) or later, and skip the events up to the revision
-/// of that read. If the lag [`heals`](Self::heals), and your last read was at a revision before the lag, no read is
-/// needed, because the next transaction makes up for it.
+/// To recover, read the store, and pass the revision of that read to [`Watcher::skip_to`](crate::Watcher::skip_to). If
+/// the lag [`heals`](Self::heals), no read is needed, because the next transaction makes up for it.
 ///
 /// A first lag for [evicted](LagReason::Removed) events covers only those events. If the watcher falls out of the
 /// history again before it has caught up, the next lag also skips twice as many revisions as the watcher has fallen
@@ -48,8 +47,9 @@ pub struct Lagged {
     /// of the watcher's keys differs, the watcher gets no event for it. Applying the difference to the state at
     /// `first - 1` yields the current state, without reading the store.
     ///
-    /// **If your copy was read at a revision from `first` to `last`, as from a node that is ahead, read the store again.**
-    /// The difference lacks a key that was created and deleted during the lag, so that key would remain. Only
+    /// The difference lacks a key that was created and deleted during the lag, so it cannot repair a copy that was read
+    /// within the lag. After [`skip_to`](crate::Watcher::skip_to) with such a read, the lag does not heal. Nor can
+    /// the difference repair a copy that has half a transaction, so save a copy only after whole batches. Only
     /// [`Publisher::resync`](crate::Publisher::resync) produces healing lags, and only for watchers without a
     /// [`Filter`](crate::Filter).
     pub heals: bool,
@@ -81,6 +81,9 @@ pub enum LagReason {
     Lost,
     /// The replay source failed several times in a row. Its errors are logged with `tracing`.
     ReplayFailed,
+    /// The consumer has passed a read to [`Watcher::skip_to`](crate::Watcher::skip_to) that lacks revisions which the
+    /// watcher has already passed.
+    StaleRead,
 }
 
 impl fmt::Display for LagReason {
@@ -90,6 +93,7 @@ impl fmt::Display for LagReason {
             Self::Dropped => "a lossy publish dropped them",
             Self::Lost => "the store could not publish them",
             Self::ReplayFailed => "the replay source failed",
+            Self::StaleRead => "the read that was passed to `skip_to` is older than the watcher",
         })
     }
 }

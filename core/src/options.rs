@@ -114,7 +114,7 @@ impl WatchOptions {
     }
 
     /// Sets the *first delivered* revision, unlike [`Builder::start_revision`](crate::Builder::start_revision), which sets
-    /// the store's last commit.
+    /// the revision after which an engine starts.
     ///
     /// Past revisions come from the history. For a future revision, the watcher delivers nothing below it. Revision 0 is
     /// treated as 1.

@@ -70,6 +70,12 @@ pub use without_waiting::Lossy;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
+/// # Who numbers the revisions
+///
+/// Either the engine or the store numbers the revisions. Once the store has called
+/// [`Builder::last_commit`](crate::Builder::last_commit), `publish_transactions` or [`Draft::at`], the engine refuses
+/// changes without a revision with [`MissingRevision`](crate::PublishErrorKind::MissingRevision).
+///
 /// # Waiting for capacity
 ///
 /// Published changes wait in [the publisher's queue](crate::Builder::ingress_capacity) until they are *dispatched*:
@@ -127,6 +133,9 @@ impl Publisher {
         let pipeline = engine.pipeline();
         let numbering = Arc::clone(&pipeline.numbering);
         let mut sequencer = Sequencer::new(pipeline.config.start_revision, numbering);
+        if pipeline.config.store_numbers {
+            sequencer.declare_store();
+        }
         if pipeline.config.sparse_revisions {
             sequencer.declare_sparse();
         }

@@ -52,7 +52,7 @@ use crate::sync::AtomicUsize;
 /// }
 ///
 /// let log = Log(vec![Change::put("a", "1"), Change::put("a", "2")]);
-/// let (_publisher, hub) = Builder::new().start_revision(2).replay(log).spawn()?;
+/// let (_publisher, hub) = Builder::new().last_commit(2).replay(log).spawn()?;
 /// let mut watcher = hub.watch_with("a", WatchOptions::new().start_revision(1))?;
 /// assert_eq!(watcher.recv()?.value().unwrap(), "1");
 /// assert_eq!(watcher.recv()?.value().unwrap(), "2");

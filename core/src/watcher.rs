@@ -3,6 +3,7 @@
 mod closer;
 mod iter;
 mod receive;
+mod skip;
 pub mod stream;
 
 use std::fmt;
@@ -27,6 +28,7 @@ use crate::reached::Reached;
 use crate::selector::Selector;
 pub use closer::Closer;
 pub use iter::{Iter, TryIter};
+use skip::Read;
 use stream::BatchStream;
 
 /// Receives every matching event once and in order, or an error that names the missed revisions.
@@ -41,6 +43,7 @@ use stream::BatchStream;
 /// | [Polling](#polling) | [`poll_recv`](Self::poll_recv) |
 /// | [Iterating](#iterating) | [`iter`](Self::iter) |
 /// | [Position, state and options](#position-state-and-options) | [`bookmark`](Self::bookmark) |
+/// | [Keeping a copy](#keeping-a-copy) | [`skip_to`](Self::skip_to) |
 /// | [Ending a watch](#ending-a-watch) | [`drain`](Self::drain), [`close`](Self::close) |
 ///
 /// - **Lagging:** a slow watcher delays nobody. Its queue holds up to [`capacity`](Self::capacity)
@@ -92,6 +95,10 @@ pub struct Watcher {
     terminated: bool,
     /// The writer whose changes this watcher skips.
     not_by: Option<Writer>,
+    /// The last revision of the events and lags that the watcher has taken, including those in `ready`.
+    passed: Revision,
+    /// The consumer's last read of the store. Boxed, because few watchers need it.
+    read: Option<Box<Read>>,
     pub(crate) closer: Closer,
     pub(crate) cursor: HistoryCursor,
     selector: Selector,
@@ -535,8 +542,8 @@ impl Watcher {
         self.start
     }
 
-    /// The revision up to which the watcher has delivered every matching event, or reported it as
-    /// missed. It never decreases.
+    /// The revision up to which the watcher has delivered every matching event, reported it as missed, or
+    /// [skipped](Self::skip_to) it. It never decreases, unless you pass an older revision to `skip_to`.
     ///
     /// Progress advances with the dispatched revisions, even while no event matches. While a watcher is behind, its
     /// progress advances only as it reads the history. A watcher that starts in the future reports
@@ -566,13 +573,17 @@ impl Watcher {
         if let Some(next) = self.next_ready() {
             return next - 1;
         }
+        if let Some(lag) = self.stale_lag() {
+            return lag.first - 1;
+        }
         let Closer { engine, queue, .. } = &self.closer;
         engine
             .scheduler
             .request_dispatch(engine.pipeline().revisions.published());
         // Read this before the queue, so that every event up to this revision is already queued.
         let dispatched = engine.pipeline().revisions.dispatched();
-        queue.progress(dispatched).max(self.start - 1)
+        let progress = queue.progress(dispatched).max(self.start - 1);
+        progress.max(self.covered())
     }
 
     /// The position from which another watch can resume: the [`progress`](Self::progress) with the
@@ -629,6 +640,7 @@ impl Watcher {
     }
 
     /// The number of events that are available without reading the history. A lag may come before or between them.
+    /// The number can include events that the watcher will [skip](Self::skip_to).
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -670,7 +682,7 @@ impl Watcher {
     /// ```
     #[must_use]
     pub fn is_behind(&self) -> bool {
-        self.closer.queue.is_behind()
+        self.stale_lag().is_some() || self.closer.queue.is_behind()
     }
 
     /// The maximum number of queued events. A single larger transaction may exceed it.
@@ -751,9 +763,7 @@ impl Watcher {
     /// ```
     pub fn close(&mut self) {
         let dropped = self.next_ready();
-        self.ready = Runs::default();
-        self.proxy = None;
-        self.delivered = 0;
+        self.drop_ready();
         self.cursor.release();
         self.closer.close_from(dropped);
     }

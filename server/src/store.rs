@@ -147,7 +147,7 @@ impl Store {
             database: Arc::downgrade(&database),
         };
         let engine = Builder::new()
-            .start_revision(revision)
+            .last_commit(revision)
             .history_events(options.history)
             .replay(log)
             .spawn();

@@ -11,7 +11,7 @@ use kvwatch::{
     Builder, Change, Hub, PrevValue, Publisher, RecvError, Revision, Selector, WatchError,
     WatchOptions,
 };
-use kvwatch_tests::{HANG, Rng, dropped, in_time, inline_engine, put, ready_revisions};
+use kvwatch_tests::{HANG, Rng, dropped, in_time, inline_engine, next_put, put, ready_revisions};
 
 fn sized(key: &str, bytes: usize) -> Change {
     Change::put(key.to_owned(), vec![7; bytes])
@@ -217,10 +217,12 @@ impl Recorded {
         let mut gated = self.hub.watch("gate").unwrap();
         let polled = gated.poll_recv(&mut Context::from_waker(&waker));
         assert!(polled.is_pending());
-        let first = self.publisher.publish(put("gate")).unwrap();
+        let entry = next_put(&self.publisher, "gate");
+        let first = self.publisher.publish_transactions(entry).unwrap();
         self.gate.0.wait();
         for _ in 0..=count {
-            self.publisher.publish_lossy(put("k")).unwrap();
+            let entry = next_put(&self.publisher, "k");
+            self.publisher.publish_transactions_lossy(entry).unwrap();
         }
         self.gate.0.wait();
         let bytes = self.overhead + 1;

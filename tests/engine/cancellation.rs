@@ -203,7 +203,7 @@ pub(super) async fn reliable_nothing_is_published_when_a_publish_is_cancelled<Rt
     // Aborting a permit frees its room.
     publisher.reserve().await.expect("it runs").abort();
     let permit = publisher.reserve().await.expect("it runs");
-    assert_eq!(permit.publish(put("k")), Ok(4));
+    assert_eq!(permit.publish_transactions([(4, batch())]), Ok(4));
     // The store goes on without revision 9.
     let later = publisher.publish_transactions(vec![(12, batch())]);
     assert_eq!(later.await, Ok(12));
@@ -215,17 +215,6 @@ pub(super) async fn reliable_nothing_is_published_when_a_publish_is_cancelled<Rt
     let lag = |first, last| Err(RecvError::Lagged(lost(first, last, false)));
     assert_eq!(got, [Ok(1), lag(2, 3), Ok(4), lag(5, 11), Ok(12)]);
     on_a_thread(|| dispatching.join().expect("no panic")).await;
-}
-
-#[test]
-fn single_change_settles_its_cancelled_revision() {
-    let (mut publisher, hub) = Builder::new().spawn().unwrap();
-    let mut watcher = hub.watch("k").unwrap();
-    drop(publisher.publish_transactions_async([(1, [put("k")])]));
-    assert_eq!(publisher.publish(put("k")), Ok(1));
-    drop(publisher);
-    assert_eq!(watcher.recv().unwrap().revision(), 1);
-    assert_eq!(watcher.recv(), Err(RecvError::Closed(EndReason::ShutDown)));
 }
 
 pub(super) async fn reliable_nothing_is_lost_when_publishes_are_cancelled_under_load<
@@ -248,7 +237,9 @@ pub(super) async fn reliable_nothing_is_lost_when_publishes_are_cancelled_under_
                 let reserving = pin!(publisher.reserve());
                 match select(reserving, ready(())).await {
                     Either::Left((permit, _)) => {
-                        permit.expect("it runs").publish(change).expect("it runs");
+                        let permit = permit.expect("it runs");
+                        let published = permit.publish_transactions([(revision, [change])]);
+                        published.expect("it runs");
                         false
                     }
                     Either::Right(_) => true,

@@ -82,7 +82,7 @@ fn report_gaps(builder: Builder) {
     assert_eq!(told(matching), dropped(2, 4));
     assert_eq!(told(other), dropped(2, 4));
     assert_eq!(told(future), dropped(3, 4));
-    publisher.publish(put("k")).unwrap();
+    publisher.publish_transactions([(5, [put("k")])]).unwrap();
     let mut beyond = beyond;
     assert_eq!(beyond.recv().unwrap().revision(), 5, "it missed nothing");
     drop(publisher);
@@ -706,7 +706,7 @@ fn ordered_revisions_go_on_when_a_value_panics_in_its_drop() {
         publisher.publish_transactions([(2, [change()])])
     }));
     assert!(many.is_err());
-    assert_eq!(publisher.publish(put("k")).unwrap(), 3);
+    publisher.publish_transactions([(3, [put("k")])]).unwrap();
     assert_eq!(watcher.recv().unwrap().revision(), 1);
     assert!(matches!(watcher.recv(), Err(RecvError::Lagged(lag)) if lag.last == 2));
     assert_eq!(watcher.recv().unwrap().revision(), 3);

@@ -208,6 +208,13 @@ fn previous_value_may_be_unavailable_only_at_a_compacted_revision() {
 }
 
 #[test]
+fn reliable_is_named_when_a_stale_read_gets_no_lag() {
+    let before_the_start = named(|trace, _| trace.items.insert(0, Item::Read(0)));
+    let after_events = named(|trace, events| trace.items.insert(events[4], Item::Read(2)));
+    assert_eq!([before_the_start, after_events], [Promise::Reliable; 2]);
+}
+
+#[test]
 fn clean_is_named_when_an_item_follows_the_end() {
     let after_the_end = named(|trace, _| trace.items.push(Item::End(EndReason::Closed)));
     assert_eq!(after_the_end, Promise::Clean);

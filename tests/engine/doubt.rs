@@ -47,7 +47,7 @@ const ABANDONED: [fn(&mut Publisher); 5] = [
 fn after_first(store: impl FnOnce(&mut Publisher)) -> Vec<Received> {
     let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new().sparse_revisions(true));
     let mut watcher = hub.watch("k").unwrap();
-    publish_at(&mut publisher, 1);
+    publisher.publish(put("k")).unwrap();
     assert_eq!(received(&mut watcher), [Event(1)]);
     store(&mut publisher);
     publisher.close(HANG).unwrap();
@@ -80,7 +80,14 @@ fn reliable_doubt_is_a_lag_when_the_engine_numbers() {
         let twice = |publisher: &mut Publisher| {
             assert_eq!([publish(publisher), publish(publisher)], [3, 4]);
         };
-        assert_after_abandoned(twice, &[Lag(2, 2), Event(3), Event(4), End(ShutDown)]);
+        // The last kind passes the store's revisions, so the engine would refuse to number.
+        for abandon in &ABANDONED[..4] {
+            let received = after_first(|publisher| {
+                abandon(publisher);
+                twice(publisher);
+            });
+            assert_eq!(received, [Lag(2, 2), Event(3), Event(4), End(ShutDown)]);
+        }
     }
 }
 
@@ -139,9 +146,9 @@ fn lost_ends_all_doubt() {
     let nothing_new = |publisher: &mut Publisher| {
         publisher.draft().at(2).put("k", "v");
         publisher.lost(1).unwrap();
-        assert_eq!(publisher.publish(put("k")).unwrap(), 2);
+        publish_at(publisher, 3);
     };
-    assert_after_abandoned(nothing_new, &[Event(2), End(ShutDown)]);
+    assert_after_abandoned(nothing_new, &[Event(3), End(ShutDown)]);
     let one_more = |publisher: &mut Publisher| {
         publisher.draft().at(2).at(3);
         publisher.lost(2).unwrap();
@@ -176,7 +183,7 @@ fn reliable_dropped_lossy_publish_covers_the_doubt() {
     let builder = Builder::new().ingress_capacity(1).inline_dispatch(false);
     let (mut publisher, hub, dispatcher) = builder.build().unwrap();
     let mut watcher = hub.watch("k").unwrap();
-    publish_at(&mut publisher, 1);
+    publisher.publish(put("k")).unwrap();
     publisher.draft().put("k", "v");
     assert_eq!(
         publisher.publish_lossy(put("k")).unwrap(),

@@ -233,7 +233,7 @@ fn repeated_rollback_redirects_no_change() {
     let found = published(|draft| {
         draft.at(1).put("a", "").publish().unwrap();
         draft.rollback(1);
-        draft.put("b", "").at(3).rollback(3);
+        draft.at(2).put("b", "").at(3).rollback(3);
         draft.at(4).rollback(4);
         draft.rollback(3);
         draft.put("c", "");

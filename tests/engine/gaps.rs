@@ -262,8 +262,10 @@ fn ordered_a_jump_does_not_go_back_to_a_cancelled_publish_whose_revision_was_use
     let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new());
     let mut watcher = hub.watch(Selector::all()).unwrap();
     drop(publisher.publish_transactions_async([(1, [put("a")])]));
-    for _ in 0..3 {
-        publisher.publish(put("a")).unwrap();
+    for revision in 1..=3 {
+        publisher
+            .publish_transactions([(revision, [put("a")])])
+            .unwrap();
     }
     assert_eq!(ready_revisions(&mut watcher), [1, 2, 3]);
     publisher.resync(9, [put("b")]).unwrap();

@@ -369,9 +369,8 @@ fn trusts_a_source_before_its_first_publish() {
 
 #[test]
 fn fails_if_a_trusted_number_proves_wrong() {
-    let mut app = Mirrored::new(Builder::new(), 0);
-    app.store().numbers = true;
-    app.store().write(&[put("a")]);
+    // Sparse revisions suggest that the store numbers, but still let the engine do so.
+    let mut app = Mirrored::new(Builder::new().sparse_revisions(true), 0);
     app.store().numbers = false;
     (0..5).for_each(|_| app.store().write(&[]));
     app.settle();

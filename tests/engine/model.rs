@@ -89,6 +89,7 @@ fn op() -> impl Strategy<Value = Op> {
         3 => spec().prop_map(Op::Watch),
         8 => (any::<usize>(), 1..6_usize, mode)
             .prop_map(|(which, times, mode)| Op::Receive(which, times, mode)),
+        2 => (any::<usize>(), -8..6_i64).prop_map(|(which, offset)| Op::SkipTo(which, offset)),
         1 => any::<usize>().prop_map(Op::Close),
         1 => any::<usize>().prop_map(Op::Drop),
         1 => (0..12_u64).prop_map(Op::Compact),
@@ -123,10 +124,18 @@ proptest! {
         history in prop_oneof![Just(0_usize), 1..20_usize, Just(10_000)],
         is_sparse in any::<bool>(),
         ops in prop::collection::vec(op(), 1..80),
+        // The store passes no revision before this step, so that the engine numbers until then.
+        store_numbers_from in prop_oneof![Just(0), 0..80_usize],
         cancelled in prop::option::of(cancelled()),
     ) {
         let mut model = Model::new(history, is_sparse);
-        for op in ops {
+        if store_numbers_from == 0 {
+            model.step(Op::PublishMany(vec![(1, Vec::new())])).unwrap();
+        }
+        for (step, op) in ops.into_iter().enumerate() {
+            if step < store_numbers_from && matches!(op, Op::PublishMany(_)) {
+                continue;
+            }
             if let Err(difference) = model.step(op.clone()) {
                 prop_assert!(false, "at {op:?}: {difference}");
             }

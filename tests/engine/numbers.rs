@@ -194,7 +194,8 @@ fn revisions_of_calls_are_refused_or_work_at_their_limits() {
         .unwrap();
     hub.wait_for(MAX_REVISION, HANG).unwrap();
     publisher.compact(u64::MAX).unwrap();
-    let refused = publisher.publish(put("k")).unwrap_err();
+    let next = [(u64::MAX, [put("k")])];
+    let refused = publisher.publish_transactions(next).unwrap_err();
     assert!(matches!(refused.kind(), PublishErrorKind::Revision { .. }));
 }
 

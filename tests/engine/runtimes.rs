@@ -31,7 +31,7 @@ in_every_runtime![
     bookmarkable_flush_returns_when_everything_is_dispatched,
 ];
 
-/// Publishes transactions of one to three changes of ten keys, in every way.
+/// Publishes transactions of one to three changes of ten keys, in every way. The engine numbers the first half.
 async fn publish_mixed<P: Publish>(mut publisher: P, transactions: u64) -> Log {
     let mut log = Log::default();
     let mut rng = Rng::new(3);
@@ -40,15 +40,20 @@ async fn publish_mixed<P: Publish>(mut publisher: P, transactions: u64) -> Log {
         let changes: Vec<Change> = (0..=rng.next_below(3))
             .map(|_| put(&format!("k{}", rng.next_below(10))))
             .collect();
-        let entries = match rng.next_below(3) {
+        let store_numbers = next > transactions / 2;
+        let entries = match rng.next_below(if store_numbers { 3 } else { 2 }) {
             0 => vec![(next, vec![changes[0].clone()])],
             1 => vec![(next, changes)],
             _ => vec![(next, changes.clone()), (next + 2, changes)],
         };
         log.transactions.extend(entries.iter().cloned());
         let published = match &entries[..] {
-            [(_, one)] if one.len() == 1 => publisher.publish(one[0].clone()).await.ok(),
-            [(_, batch)] => publisher.publish_transaction(batch.clone()).await.ok(),
+            [(_, one)] if one.len() == 1 && !store_numbers => {
+                publisher.publish(one[0].clone()).await.ok()
+            }
+            [(_, batch)] if !store_numbers => {
+                publisher.publish_transaction(batch.clone()).await.ok()
+            }
             _ => publisher.publish_transactions(entries).await.ok(),
         };
         assert_eq!(published, Some(log.last()));

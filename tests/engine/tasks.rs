@@ -256,11 +256,11 @@ fn closed_publisher_refuses_everything() {
             [
                 kind(publisher.publish_async(put("k")).await),
                 kind(publisher.publish_transaction_async(one()).await),
-                kind(publisher.publish_transactions_async([(9, one())]).await),
                 kind(publisher.resync_async(9, one()).await),
-                kind(publisher.publish_transactions(none)),
                 kind(publisher.publish_lossy(put("k"))),
                 kind(publisher.publish(put("k"))),
+                kind(publisher.publish_transactions_async([(9, one())]).await),
+                kind(publisher.publish_transactions(none)),
             ]
         });
         assert_eq!(refusals, [Some(closed); 7]);

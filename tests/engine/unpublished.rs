@@ -30,7 +30,7 @@ fn end_after(store: impl Fn(&mut Publisher)) -> (EndReason, Revision) {
     let ends = shutdowns.map(|shut_down| {
         let (mut publisher, hub) = Builder::new().spawn().unwrap();
         let mut watcher = hub.watch(Selector::all()).unwrap();
-        publisher.publish_transactions([entry(1)]).unwrap();
+        publisher.publish(put("k")).unwrap();
         store(&mut publisher);
         shut_down(publisher);
         assert_eq!(watcher.recv().unwrap().revision(), 1);

@@ -13,7 +13,7 @@ use kvwatch::{
     Subscription, TryRecvError, WaitError, WatchOptions, Watcher, WatcherExt,
 };
 use kvwatch_tests::{
-    CountingWaker, HANG, dropped, eventually, in_time, inline_engine, join_in_time, put,
+    CountingWaker, HANG, dropped, eventually, in_time, inline_engine, join_in_time, next_put, put,
     ready_revisions,
 };
 
@@ -62,8 +62,10 @@ fn bounded_publishing_goes_on_until_the_ingress_is_full_when_a_waker_blocks() {
     });
     // It holds no lock: everything but dispatching goes on.
     let refused = loop {
-        if let Err(refused) = publisher.try_publish(put("other")) {
-            break refused;
+        let entry = next_put(&publisher, "other");
+        match publisher.try_reserve() {
+            Ok(permit) => _ = permit.publish_transactions(entry).unwrap(),
+            Err(refused) => break refused,
         }
     };
     assert!(matches!(refused.kind(), PublishErrorKind::Full { .. }));

@@ -132,7 +132,7 @@ fn changes_of_others_stay_when_a_writer_publishes_nothing() {
     let refused = publisher.by(&me).publish_transactions([(1, [put("k")])]);
     let kind = refused.unwrap_err().kind();
     assert!(matches!(kind, PublishErrorKind::Revision { .. }));
-    publisher.publish(put("k")).unwrap();
+    publisher.publish_transactions([(3, [put("k")])]).unwrap();
     assert_eq!(ready_revisions(&mut watcher), [2, 3]);
     let again = watcher.options().start_revision(1);
     let mut again = hub.watch_with("k", again).unwrap();
@@ -186,7 +186,7 @@ fn revisions_that_a_writer_passes_over_are_received() {
     let mut mine = publisher.by(&me);
     mine.publish_transactions([(2, [put("k")])]).unwrap();
     mine.lost(4).unwrap();
-    mine.publish(put("k")).unwrap();
+    mine.publish_transactions([(5, [put("k")])]).unwrap();
     assert_eq!(ready_revisions(&mut watcher), [1, 3, 4]);
 }
 

@@ -75,6 +75,10 @@ struct Checker<'a> {
     matched: usize,
     /// The last revision received, or inside a lag.
     last_revision: Revision,
+    /// The first revision after the start, or after the last read of the store.
+    start: Revision,
+    /// The revision that a lag must cover, because no events lead there from the last read.
+    due_lag: Option<Revision>,
     progress: Revision,
     ended: Option<EndReason>,
     item_index: usize,
@@ -104,7 +108,30 @@ impl Checker<'_> {
         expected == event
     }
 
+    /// After a read, exactly the later events are due, whatever was received before.
+    fn read(&mut self, revision: Revision) {
+        self.matched = (self.expected).partition_point(|event| event.revision <= revision);
+        self.start = revision + 1;
+        self.last_revision = revision;
+        self.progress = revision;
+        self.due_lag = Some(self.trace.start - 1).filter(|before| revision < *before);
+    }
+
+    /// Fails if the watcher has got to this revision from a read to which its events do not apply.
+    fn reached(&self, revision: Revision) -> Result<(), Violation> {
+        let resync = self.log.resyncs.range(self.start..).next();
+        let around_start = resync.filter(|(_, first)| **first < self.start);
+        let difference = around_start.filter(|(end, _)| self.last_revision < **end);
+        let due = self.due_lag.or(difference.map(|(end, _)| *end));
+        if let Some(due) = due.filter(|due| *due <= revision) {
+            let what = format!("no lag leads from the start {} to {due}", self.start);
+            return Err(self.broken(Promise::Reliable, what));
+        }
+        Ok(())
+    }
+
     fn event(&mut self, event: &Seen) -> Result<(), Violation> {
+        self.reached(event.revision)?;
         if self.is_expected(event) {
             self.matched += 1;
             self.last_revision = event.revision;
@@ -158,7 +185,7 @@ impl Checker<'_> {
             reason,
             heals,
         } = lagged;
-        if from > to || from < self.trace.start {
+        if from > to || from < self.start {
             return Err(self.broken(Promise::Reliable, format!("a lag from {from} to {to}")));
         }
         if from <= self.last_revision {
@@ -202,6 +229,7 @@ impl Checker<'_> {
             .take_while(|event| event.revision <= to)
             .count();
         self.last_revision = to;
+        self.due_lag.take_if(|due| *due <= to);
         Ok(())
     }
 
@@ -220,7 +248,7 @@ impl Checker<'_> {
             .take_while(|revision| *revision <= lagged.last)
             .filter(|revision| !self.log.dropped.contains(revision))
             .find(|revision| {
-                let follows_gap = *revision > lagged.first || *revision == self.trace.start;
+                let follows_gap = *revision > lagged.first || *revision == self.start;
                 !(follows_gap && self.log.resyncs.contains_key(revision))
             })
     }
@@ -230,6 +258,7 @@ impl Checker<'_> {
             let what = format!("progress went from {} to {progress}", self.progress);
             return Err(self.broken(Promise::Bookmarkable, what));
         }
+        self.reached(progress)?;
         self.progress = progress;
         let next = self.expected.get(self.matched);
         let is_whole = next.is_none_or(|next| next.revision > self.last_revision);
@@ -258,6 +287,10 @@ impl Checker<'_> {
             Item::Event(event) => self.event(event),
             Item::Batch(batch) => self.batch(batch),
             Item::Lagged(lagged) => self.lagged(*lagged),
+            Item::Read(revision) => {
+                self.read(*revision);
+                Ok(())
+            }
             Item::Progress(progress) => self.progress(*progress),
             Item::End(reason) => {
                 self.ended = Some(*reason);
@@ -288,6 +321,8 @@ pub fn check(log: &Log, trace: &Trace, complete: Complete) -> Result<(), Violati
         expected,
         matched: 0,
         last_revision: 0,
+        start: trace.start,
+        due_lag: None,
         progress: 0,
         ended: None,
         item_index: 0,

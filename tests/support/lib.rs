@@ -51,6 +51,9 @@ mod documents {
     #[doc = include_str!("../../databases/sqlite/README.md")]
     mod sqlite_readme {}
 
+    #[doc = include_str!("../../docs/library/choosing.md")]
+    mod choosing {}
+
     #[doc = include_str!("../../docs/library/databases.md")]
     mod databases {}
 
@@ -135,6 +138,12 @@ pub use counting_waker::CountingWaker;
 #[must_use]
 pub fn put(key: &str) -> Change {
     Change::put(key.to_owned(), "v")
+}
+
+/// The next revision with a put of this key, for a store that numbers its commits.
+#[must_use]
+pub fn next_put(publisher: &Publisher, key: &str) -> [(Revision, [Change; 1]); 1] {
+    [(publisher.revision() + 1, [put(key)])]
 }
 
 /// A lag of revisions that the history no longer holds.

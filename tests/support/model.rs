@@ -4,20 +4,22 @@
 //! step what each watcher must return, and computes it in the simplest way.
 
 mod history;
+mod watcher;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::task::{Context, Poll, Waker};
 
+use kvwatch::PublishErrorKind::MissingRevision;
 use kvwatch::{
-    Builder, Change, Dispatcher, EndReason, Filter, Hub, LagReason, Lagged, Overflow, Permit,
-    Publisher, Revision, TryRecvError, WatchError, WatchOptions, Watcher,
+    Builder, Change, CommitError, Dispatcher, EndReason, Filter, Hub, LagReason, Lagged, Overflow,
+    Permit, Publisher, Revision, TryRecvError, WatchError, WatchOptions,
 };
 
 use self::history::ModelHistory;
+use self::watcher::ModelWatcher;
 use crate::HANG;
 use crate::checker::{Complete, check};
 use crate::record::{Item, Log, Trace};
-use crate::selector::{NaiveSelector, passes};
+use crate::selector::NaiveSelector;
 use crate::{lost, put, removed};
 
 /// One step of a schedule.
@@ -38,6 +40,8 @@ pub enum Op {
     /// Let one of the watchers fall out of a short history again and again: its index, the number of commits during
     /// its pause after each lag, and the number of pauses.
     Outrun(usize, usize, usize),
+    /// Pass a read of the store to one of the watchers: its index, and the read's revision relative to the last one.
+    SkipTo(usize, i64),
     /// Close one of the watchers.
     Close(usize),
     /// Drop one of the watchers.
@@ -62,6 +66,7 @@ enum Call {
     Publish,
     Commit,
     WithRevisions,
+    Resync,
 }
 
 /// A publish that is cancelled right before the shutdown.
@@ -101,22 +106,6 @@ pub enum ReceiveMode {
     Batch,
 }
 
-/// A watcher, with what the model knows about it.
-struct ModelWatcher {
-    watcher: Watcher,
-    trace: Trace,
-    spec: WatchSpec,
-    /// The number of queued events of each transaction. Kept for watchers that cancel only.
-    queued: VecDeque<usize>,
-    /// Whether the watcher started in the past and may not have caught up yet.
-    catching_up: bool,
-    /// The last revision at the watcher's last lag for evicted events.
-    head_at_lag: Revision,
-    /// The last revision of that lag.
-    end_of_lag: Revision,
-    ended: Option<EndReason>,
-}
-
 /// The engine and its model.
 pub struct Model {
     publisher: Publisher,
@@ -135,6 +124,9 @@ pub struct Model {
     is_sparse: bool,
     /// Whether a permit was dropped since the last revision.
     is_in_doubt: bool,
+    /// Whether the store has passed a revision, so that the engine refuses to number.
+    store_numbers: bool,
+    has_engine_numbered: bool,
 }
 
 impl Model {
@@ -159,6 +151,8 @@ impl Model {
             last: 0,
             is_sparse,
             is_in_doubt: false,
+            store_numbers: false,
+            has_engine_numbered: false,
         }
     }
 
@@ -168,6 +162,12 @@ impl Model {
     /// The difference.
     pub fn step(&mut self, op: Op) -> Result<(), String> {
         match op {
+            Op::Publish(changes) | Op::Commit(changes) | Op::FailCommit(changes)
+                if self.store_numbers =>
+            {
+                self.refuse_to_number(&changes)?;
+                self.publish(vec![(self.last + 1, changes)], Call::WithRevisions)
+            }
             Op::Publish(changes) => {
                 self.publish(vec![(self.next_assigned(), changes)], Call::Publish)
             }
@@ -192,23 +192,8 @@ impl Model {
                 };
                 (0..times).try_for_each(|_| self.receive(which, mode).map(drop))
             }
-            Op::Close(which) => {
-                if let Some(which) = which.checked_rem(self.watching.len()) {
-                    let watching = &mut self.watching[which];
-                    watching.watcher.close();
-                    watching.ended.get_or_insert(EndReason::Closed);
-                    // A close discards the queue, so no further event is expected.
-                    let progress = watching.watcher.progress();
-                    watching.trace.items.push(Item::Progress(progress));
-                    let end = watching.watcher.try_recv();
-                    let expected = Err(TryRecvError::Closed(watching.ended.unwrap()));
-                    if end != expected {
-                        return Err(format!("{end:?} after a close, and {expected:?} was due"));
-                    }
-                    self.leave(which, Complete::No)?;
-                }
-                Ok(())
-            }
+            Op::SkipTo(which, offset) => self.skip_to(which, offset),
+            Op::Close(which) => self.close(which),
             Op::Drop(which) => match which.checked_rem(self.watching.len()) {
                 Some(which) => self.leave(which, Complete::No),
                 None => Ok(()),
@@ -236,10 +221,68 @@ impl Model {
             }
             Op::CancelPublish => {
                 drop(self.publisher.publish_async(put("a")));
-                self.expect_loss(self.next_assigned());
+                if self.store_numbers {
+                    self.is_in_doubt = true;
+                } else {
+                    self.has_engine_numbered = true;
+                    self.expect_loss(self.next_assigned());
+                }
                 self.compare()
             }
         }
+    }
+
+    fn refuse_to_number(&mut self, changes: &[Change]) -> Result<(), String> {
+        let published = self.publisher.publish_transaction(changes.to_vec());
+        let committed = self.publisher.commit(changes.to_vec(), || Err("it ran"));
+        match (published, committed) {
+            (Err(refused), Err(CommitError::Publish(MissingRevision)))
+                if refused.kind() == MissingRevision && refused.input() == changes =>
+            {
+                self.compare()
+            }
+            other => Err(format!("the engine has numbered: {other:?}")),
+        }
+    }
+
+    fn skip_to(&mut self, which: usize, offset: i64) -> Result<(), String> {
+        let which = which.checked_rem(self.watching.len());
+        // The model cannot tell how full the queue of a watcher is that skips events.
+        let Some(which) = which.filter(|which| !self.watching[*which].spec.cancels) else {
+            return Ok(());
+        };
+        // Only a store that numbers can be ahead of its hub.
+        let may_be_ahead = self.store_numbers && !self.has_engine_numbered;
+        let offset = if may_be_ahead { offset } else { -offset.abs() };
+        let revision = self.last.saturating_add_signed(offset);
+        let watching = &mut self.watching[which];
+        let highest = self.last.max(watching.read).max(watching.trace.start - 1);
+        let highest = highest.max(watching.stale_up_to.unwrap_or(0));
+        watching.stale_up_to = Some(highest).filter(|highest| revision < *highest);
+        watching.read = revision;
+        watching.watcher.skip_to(revision);
+        watching.trace.items.push(Item::Read(revision));
+        let bookmark = watching.watcher.bookmark().revision;
+        watching.trace.items.push(Item::Progress(bookmark));
+        Ok(())
+    }
+
+    fn close(&mut self, which: usize) -> Result<(), String> {
+        let Some(which) = which.checked_rem(self.watching.len()) else {
+            return Ok(());
+        };
+        let watching = &mut self.watching[which];
+        watching.watcher.close();
+        watching.ended.get_or_insert(EndReason::Closed);
+        // A close discards the queue, so no further event is expected.
+        let progress = watching.watcher.progress();
+        watching.trace.items.push(Item::Progress(progress));
+        let end = watching.watcher.try_recv();
+        let expected = Err(TryRecvError::Closed(watching.ended.unwrap()));
+        if end != expected {
+            return Err(format!("{end:?} after a close, and {expected:?} was due"));
+        }
+        self.leave(which, Complete::No)
     }
 
     /// Cancels a publish, and shuts the engine down before the watchers have received their events.
@@ -266,7 +309,9 @@ impl Model {
             while self.receive(which, ReceiveMode::Try)? {}
             let watching = &self.watching[which];
             let progress = watching.watcher.progress();
-            let is_exact = progress == self.last.max(watching.trace.start - 1);
+            // An abnormal end takes the place of the lag for a stale read.
+            let is_at_read = reason != EndReason::ShutDown && progress == watching.read;
+            let is_exact = is_at_read || progress == watching.final_progress(self.last);
             if watching.ended != Some(EndReason::Overflow) && !is_exact {
                 return Err(format!("it ends at {} with progress {progress}", self.last));
             }
@@ -325,7 +370,10 @@ impl Model {
             Call::Publish => publisher.publish_transaction(first).ok(),
             Call::Commit => publisher.commit(first, || Ok::<_, String>(())).ok(),
             Call::WithRevisions => publisher.publish_transactions(entries).ok(),
+            Call::Resync => publisher.resync(self.last, first).ok(),
         };
+        self.store_numbers |= matches!(call, Call::WithRevisions);
+        self.has_engine_numbered |= matches!(call, Call::Publish | Call::Commit);
         if published != Some(self.last) {
             return Err(format!("published {published:?}"));
         }
@@ -334,6 +382,7 @@ impl Model {
 
     fn fail_commit(&mut self, changes: Vec<Change>) -> Result<(), String> {
         drop(self.publisher.commit(changes.clone(), || Err("on purpose")));
+        self.has_engine_numbered = true;
         if self.is_in_doubt {
             self.expect_loss(self.next_assigned());
             return self.compare();
@@ -400,7 +449,7 @@ impl Model {
         }
         let (first, revision) = (self.last + 1, self.last + count + 1);
         if count == 0 {
-            return self.publish(vec![(revision, changes)], Call::WithRevisions);
+            return self.publish(vec![(revision, changes)], Call::Resync);
         }
         self.last = revision;
         self.log.transactions.push((revision, changes.clone()));
@@ -479,6 +528,8 @@ impl Model {
             catching_up: due <= last,
             head_at_lag: 0,
             end_of_lag: 0,
+            read: 0,
+            stale_up_to: None,
             ended: None,
         };
         watching.compare()?;
@@ -529,15 +580,31 @@ impl Model {
     fn receive(&mut self, which: usize, mode: ReceiveMode) -> Result<bool, String> {
         let watching = &mut self.watching[which];
         let before = watching.watcher.progress();
+        let stale_up_to = watching.stale_up_to.take();
         let received = watching.receive(mode);
         let item = match received {
             Ok(item) => item,
+            Err(TryRecvError::Lagged(lagged)) if lagged.reason == LagReason::StaleRead => {
+                if lagged.first != watching.read + 1 || Some(lagged.last) > stale_up_to {
+                    return Err(format!("{lagged:?} after a read at {}", watching.read));
+                }
+                watching.read = lagged.last;
+                self.lags += 1;
+                Item::Lagged(lagged)
+            }
             Err(TryRecvError::Empty) => {
                 watching.catching_up = false;
                 watching.queued.clear();
                 return watching.check_empty(self.last).map(|()| false);
             }
             Err(TryRecvError::Lagged(lagged)) => {
+                // The progress stays at a read until the watcher has dropped what that read covers.
+                let is_at_read = before > 0 && before == watching.read;
+                let before = if is_at_read {
+                    before.max(lagged.first - 1)
+                } else {
+                    before
+                };
                 let start = watching.trace.start;
                 let can_heal = watching.spec.filter == Filter::All;
                 let mut reaches = 0;
@@ -582,97 +649,6 @@ impl Model {
 impl WatchSpec {
     fn watches_any(&self, changes: &[Change]) -> bool {
         (changes.iter()).any(|change| self.selector.matches(change.key()))
-    }
-}
-
-impl ModelWatcher {
-    /// Notes a lag for evicted events, and returns the revision up to which the engine may extend it.
-    fn extended_end(&mut self, lagged: Lagged, history: &ModelHistory, head: Revision) -> Revision {
-        let floor = history.floor;
-        let written = head - self.head_at_lag;
-        let passed = lagged.first - 1 - self.end_of_lag;
-        let evicted = floor.saturating_sub(lagged.first);
-        let cost = written.saturating_sub(passed).max(evicted);
-        let end = (history.oldest_start(floor + 2 * cost) - 1).min(self.head_at_lag);
-        self.head_at_lag = head;
-        self.end_of_lag = lagged.last;
-        end
-    }
-
-    fn receive(&mut self, mode: ReceiveMode) -> Result<Item, TryRecvError> {
-        // A receive takes the whole queue, so that a watcher that cancels has room again.
-        if self.watcher_is_dry() {
-            self.queued.clear();
-        }
-        match mode {
-            ReceiveMode::Try => self
-                .watcher
-                .try_recv()
-                .map(|event| Item::Event((&event).into())),
-            ReceiveMode::Batch => {
-                let batch = self.watcher.try_recv_batch();
-                batch.map(|batch| Item::Batch(batch.iter().map(Into::into).collect()))
-            }
-            ReceiveMode::Poll => match self
-                .watcher
-                .poll_recv(&mut Context::from_waker(Waker::noop()))
-            {
-                Poll::Ready(received) => Ok(Item::Event((&received?).into())),
-                // A step of catching up may return nothing although more follows.
-                Poll::Pending => Ok(Item::Event((&self.watcher.try_recv()?).into())),
-            },
-        }
-    }
-
-    /// Whether every event taken out of the queue has been received.
-    fn watcher_is_dry(&self) -> bool {
-        self.watcher.len() == self.queued.iter().sum::<usize>()
-    }
-
-    /// Updates the expectations of a watcher that cancels.
-    fn expect(&mut self, revision: Revision, changes: &[Change]) {
-        let wanted = |change: &&Change| {
-            self.spec.selector.matches(change.key()) && passes(self.spec.filter, change)
-        };
-        let matching = changes.iter().filter(wanted).count();
-        let concerned = self.spec.cancels && !self.catching_up && revision >= self.trace.start;
-        if matching == 0 || !concerned || self.ended.is_some() {
-            return;
-        }
-        let queued: usize = self.queued.iter().sum();
-        if queued == 0 || queued + matching <= self.spec.capacity {
-            self.queued.push_back(matching);
-        } else {
-            self.ended = Some(EndReason::Overflow);
-        }
-    }
-
-    /// Compares the end of the watcher, which is defined at any time.
-    fn compare(&mut self) -> Result<(), String> {
-        // The model does not see when a catch-up ends. From then on the watcher can overflow.
-        if self.catching_up && self.spec.cancels {
-            self.ended = self.watcher.end_reason();
-        }
-        if self.watcher.end_reason() != self.ended {
-            return Err(format!(
-                "{:?} ended with {:?}, and {:?} was due",
-                self.spec,
-                self.watcher.end_reason(),
-                self.ended
-            ));
-        }
-        Ok(())
-    }
-
-    /// Checks a watcher without a queued event: it has received everything.
-    fn check_empty(&mut self, last: Revision) -> Result<(), String> {
-        let progress = self.watcher.progress();
-        self.trace.items.push(Item::Progress(progress));
-        if progress == last.max(self.trace.start - 1) {
-            Ok(())
-        } else {
-            Err(format!("it is empty at {last} with progress {progress}"))
-        }
     }
 }
 

@@ -93,6 +93,8 @@ pub enum Item {
     Batch(Vec<Seen>),
     /// A lag.
     Lagged(Lagged),
+    /// A read of the store, whose revision was passed to `skip_to`.
+    Read(Revision),
     /// The value of `progress()`.
     Progress(Revision),
     /// The end of the watcher.

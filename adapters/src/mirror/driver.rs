@@ -8,8 +8,7 @@
 //!
 //! No event is missed: the watcher is registered before the store is read, and delivers from
 //! `at_least + 1` on, or from an earlier revision. A read at `at_least` or later connects to it.
-//! For an older read the watcher is replaced by one that starts right after the read, or the read
-//! is refused.
+//! The [judge](super::judge) decides about any other read.
 //!
 //! No event is applied twice: events up to the revision of the view are skipped.
 //!
@@ -32,13 +31,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::{fmt, mem, thread};
 
-use kvwatch_core::Numbering;
-
 use super::catch_up::CatchUp;
 use super::decode::{Decode, DecodeWith, Undecoded};
 use super::error::{Health, MirrorEnd, MirrorError};
 use super::handle::{Mirror, PastView, Shared};
 use super::in_memory::{SelectorCoverage, published_state};
+use super::judge::{Judge, Review, Span, place};
 use super::map::Raw;
 use super::options::MirrorOptions;
 use super::signal::MirrorCloser;
@@ -132,7 +130,7 @@ pub struct MirrorDriver<R, T = Raw> {
     phase: Phase,
     /// A read that readers do not see yet.
     catch_up: Option<CatchUp<T>>,
-    reads: PastReads,
+    judge: Judge,
     coverage: SelectorCoverage,
     /// The revision of the transaction that heals the last lag, until it is applied.
     healing: Option<Revision>,
@@ -141,17 +139,6 @@ pub struct MirrorDriver<R, T = Raw> {
     dispatched: Option<(Revision, Reached)>,
     /// The number of steps since the driver last yielded.
     steps: usize,
-}
-
-/// What earlier reads have shown about the store's revisions.
-#[derive(Default)]
-struct PastReads {
-    /// The number of the last read, if it was trusted although the hub had not reached it.
-    trusted_ahead: Option<Revision>,
-    /// The highest `at_least` for which an older read has replaced the watcher.
-    rewound_for: Revision,
-    /// The last read was refused because the store seems to be behind.
-    is_behind: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -336,7 +323,7 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
             has_state: false,
             phase: Phase::Reading { at_least },
             catch_up: None,
-            reads: PastReads::default(),
+            judge: Judge::default(),
             coverage: SelectorCoverage::default(),
             healing: None,
             dispatched: None,
@@ -465,7 +452,7 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
         if self.has_state {
             self.shared.start_resync();
         }
-        self.reads.is_behind = false;
+        self.judge.begin_read();
         let mut request = SnapshotRequest::new(self.shared.selector.clone(), at_least);
         request.has_state = self.has_state;
         let before = self.shared.hub.revision();
@@ -513,19 +500,17 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
             return Err(MirrorError::Revision { revision: number });
         }
         let read = snapshot.into_view();
-        // The read has every commit up to `revision`, and may have those up to `newest`.
-        let (revision, newest) = match hub.numbering() {
-            Numbering::Store => (number, number),
-            // The first publish will show whether the number is right: see `check_numbering`.
-            Numbering::Unknown => (number.min(before), number),
-            // A mirror without a store starts from the state before the first publish.
-            _ if number == 0 && read.is_empty() => (0, 0),
-            // The store counts differently, or not at all. The read is current, and may have every commit that has
-            // begun. Applying the events from a lower number on does no harm.
-            _ => (number.min(before).max(at_least), number.max(after)),
+        let span = Span {
+            at_least,
+            before,
+            after,
         };
-        self.connect(revision, at_least)?;
-        self.reads.trusted_ahead = (revision > before).then_some(revision);
+        let (revision, newest) = place(&read, span, hub.numbering());
+        self.judge.accept(revision, self.view.revision, span, || {
+            let options = self.options.watch_options().start_revision(revision + 1);
+            self.watcher = hub.watch_with(&self.shared.selector, options)?;
+            Ok(())
+        })?;
         self.catch_up = None;
 
         let mut read = read.into_matching(&self.shared.selector);
@@ -546,54 +531,6 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
             return Ok(None);
         }
         Ok(Some(self.show_read(read)))
-    }
-
-    /// Ensures that the watcher delivers every event after a read at `revision`.
-    fn connect(
-        &mut self,
-        revision: Revision,
-        at_least: Revision,
-    ) -> Result<(), MirrorError<R::Error>> {
-        // 0 before the first read.
-        let applied = self.view.revision;
-        if revision < applied {
-            return Err(MirrorError::WentBack { revision, applied });
-        }
-        if revision >= at_least {
-            return Ok(());
-        }
-        if at_least <= self.reads.rewound_for {
-            // The last new watcher has run into this lag, and so would the next one.
-            self.reads.is_behind = true;
-            return Err(MirrorError::Stale {
-                revision,
-                at_least,
-                oldest: Some(at_least + 1),
-            });
-        }
-        self.watcher = self.watch_after(revision, at_least)?;
-        self.reads.rewound_for = at_least;
-        Ok(())
-    }
-
-    /// Registers a watcher that starts right after a read that is older than the current watcher.
-    fn watch_after(
-        &self,
-        revision: Revision,
-        at_least: Revision,
-    ) -> Result<Watcher, MirrorError<R::Error>> {
-        let options = self.options.watch_options().start_revision(revision + 1);
-        let stale = |oldest| MirrorError::Stale {
-            revision,
-            at_least,
-            oldest,
-        };
-        match self.shared.hub.watch_with(&self.shared.selector, options) {
-            Ok(watcher) => Ok(watcher),
-            Err(WatchError::Compacted { oldest, .. }) => Err(stale(Some(oldest))),
-            Err(WatchError::Closed(_)) => Err(stale(None)),
-            Err(refused) => Err(MirrorError::Watch(refused)),
-        }
     }
 
     /// Shows the result of a read to readers.
@@ -662,21 +599,19 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
         Poll::Ready(Ok(None))
     }
 
-    /// Judges the number of the last read again, because later publishes show who chooses the revisions.
-    fn check_numbering(&mut self) {
-        let hub = &self.shared.hub;
-        if self.view.may_contain_up_to > self.view.revision && hub.numbering() == Numbering::Store {
-            // The store was read before its first publish, and its number was right.
-            self.view.revision = self.view.may_contain_up_to;
-            self.view.changed = self.view.may_contain_up_to;
-            self.reads.trusted_ahead = Some(self.view.may_contain_up_to);
-            self.show(Vec::new());
-        } else if self.reads.trusted_ahead == Some(self.view.revision)
-            && hub.numbering() > Numbering::Store
-        {
-            // The store has stopped passing its revisions, so the view may lack events that it would skip.
-            let at_least = hub.revision();
-            self.phase = Phase::Reading { at_least };
+    /// Moves the view to the number of its read, or orders a new read, if later publishes call for that.
+    fn review_read(&mut self) {
+        match self.judge.review(&self.view, self.shared.hub.numbering()) {
+            Review::Unchanged => {}
+            Review::Confirmed => {
+                self.view.revision = self.view.may_contain_up_to;
+                self.view.changed = self.view.may_contain_up_to;
+                self.show(Vec::new());
+            }
+            Review::Refuted => {
+                let at_least = self.shared.hub.revision();
+                self.phase = Phase::Reading { at_least };
+            }
         }
     }
 }
@@ -732,7 +667,7 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
             self.poll_dispatched(cx);
             return Poll::Pending;
         };
-        self.check_numbering();
+        self.review_read();
         Poll::Ready(match polled {
             // The events stay in the watcher until the store is read.
             Ok(()) if matches!(self.phase, Phase::Reading { .. }) => Ok(None),

@@ -186,7 +186,12 @@ impl Publish {
             }
         }
         let published = start.elapsed();
-        after.into_iter().for_each(|event| input.publish(event));
+        // An engine that has got the store's revisions with a chunk refuses to number an event.
+        match after {
+            Some(event) if self.chunk == 1 => input.publish(event),
+            Some(event) => input.publish_chunk(&mut vec![event]),
+            None => {}
+        }
         progress.wait_for(last);
         let received = start.elapsed();
         let elapsed = match self.until {

@@ -26,8 +26,8 @@ const MAX_EPOCHS: usize = 1_000;
 ///
 /// 1. Read the last committed revision and the lineage from the store. A new store has
 ///    `Lineage::default()`.
-/// 2. Build the engine with [`Builder::start_revision`](crate::Builder::start_revision) and
-///    [`Builder::continues`](crate::Builder::continues), but without
+/// 2. Build the engine with [`Builder::last_commit`](crate::Builder::last_commit), or `start_revision` if the engine numbers,
+///    and with [`Builder::continues`](crate::Builder::continues), but without
 ///    [`Builder::epoch`](crate::Builder::epoch).
 /// 3. Replace the stored lineage with [`Hub::lineage`](crate::Hub::lineage), and sync it before the
 ///    next commit.

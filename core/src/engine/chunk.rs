@@ -78,6 +78,11 @@ impl Chunk {
         true
     }
 
+    /// Gives the first entry the revision 0, which every publish refuses.
+    pub(crate) fn unnumber_first(&mut self) {
+        self.entries[0].0 = 0;
+    }
+
     /// The revision of the last entry.
     #[inline]
     pub(crate) fn last_revision(&self) -> Option<Revision> {

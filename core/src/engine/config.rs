@@ -23,6 +23,8 @@ pub(crate) struct Config {
     pub(crate) start_revision: Revision,
     /// Whether the builder got a start revision, even 0. Otherwise the revisions start over at each restart.
     pub(crate) has_start_revision: bool,
+    /// Whether the store has declared that it numbers its commits.
+    pub(crate) store_numbers: bool,
     pub(crate) sparse_revisions: bool,
     /// Whether the builder got a lineage, even an empty one. Bookmarks then outlive the engine.
     pub(crate) has_lineage: bool,
@@ -51,6 +53,7 @@ impl Default for Config {
             max_watchers: usize::MAX,
             start_revision: 0,
             has_start_revision: false,
+            store_numbers: false,
             sparse_revisions: false,
             has_lineage: false,
             epochs: Epochs::new(random_epoch()),

@@ -1,5 +1,9 @@
 //! The sequencer: who chooses the revisions, and which commits of the store may be unpublished.
 //!
+//! The engine numbers a transaction that comes without a revision, until the store has [declared](Sequencer::declare_store)
+//! that it numbers its commits. From then on, the engine refuses such a transaction, because it would take the number of
+//! the store's next commit.
+//!
 //! A store commits first, and publishes afterwards. A write can end in between, and the sequencer remembers how:
 //!
 //! | a write ends as | because | the sequencer keeps |
@@ -8,7 +12,7 @@
 //! | lost | the store has called `Publisher::lost`, a lossy publish has dropped its changes, a publish that the engine numbers was cancelled, or the closure of `Publisher::commit` has failed. Watchers get a lag at once. In the last two cases, an engine with a lineage or a replay source ends with `Unpublished` instead | its revision. No earlier write stays in doubt |
 //! | aborted | a permit was aborted, or a draft was rolled back. A refused publish that the engine numbers counts too, because its caller must retry it | nothing |
 //! | unpublished | a publish with the store's revisions was refused or cancelled, or such a draft was dropped | those revisions |
-//! | unknown | a permit was dropped, a draft without revisions was dropped before its publish, or the iterator of a publish has panicked | that a write is *in doubt*: the store may have committed it, under any revision |
+//! | unknown | a permit was dropped, a draft without revisions was dropped before its publish, the iterator of a publish has panicked, or a publish without a revision was cancelled although the store numbers its commits | that a write is *in doubt*: the store may have committed it, under any revision |
 //!
 //! Watchers learn of the last two only from the publisher's next call. A commit may still be running when its permit is
 //! dropped, and a mirror that got a lag and read the store at that moment would miss the commit for good.
@@ -80,6 +84,9 @@ pub(crate) struct Sequencer {
     last: Revision,
     numbering: Numbering,
     shared_numbering: Arc<SharedNumbering>,
+    /// Whether the store has declared that it numbers its commits. [`Numbering::Store`] is weaker: a replay source, sparse
+    /// revisions and a resync suggest that the store has revisions, but it may still let the engine count along.
+    store_numbers: bool,
     /// Whether the store skips revisions on purpose. Otherwise it is *dense*.
     is_sparse: bool,
     /// Whether a write since the last publish is running, or has ended as unknown.
@@ -100,6 +107,7 @@ impl Sequencer {
             last,
             numbering: Numbering::Unknown,
             shared_numbering,
+            store_numbers: false,
             is_sparse: false,
             is_in_doubt: false,
             unpublished: BTreeSet::new(),
@@ -127,6 +135,18 @@ impl Sequencer {
             self.numbering = numbering;
             self.shared_numbering.0.store(numbering as u64, Release);
         }
+    }
+
+    /// Records that the store numbers every commit from now on.
+    #[inline]
+    pub(crate) fn declare_store(&mut self) {
+        self.note_numbering(Numbering::Store);
+        self.store_numbers = true;
+    }
+
+    #[inline(always)]
+    pub(crate) fn store_numbers(&self) -> bool {
+        self.store_numbers
     }
 
     /// Records that the store skips revisions, and therefore chooses them. Returns whether that was known.
@@ -247,7 +267,7 @@ impl Sequencer {
                 warn,
                 last = self.last,
                 next = first,
-                "a publish has skipped revisions, so watchers get a lag. If the store skips numbers, set `Builder::sparse_revisions`. Report a snapshot with `Publisher::lost`, and start at the last commit with `Builder::start_revision`"
+                "a publish has skipped revisions, so watchers get a lag. If the store skips numbers, set `Builder::sparse_revisions`. Report a snapshot with `Publisher::lost`, and start at the last commit with `Builder::last_commit`"
             );
         }
         !self.is_sparse

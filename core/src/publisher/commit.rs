@@ -83,10 +83,10 @@ impl Publisher {
     ) -> Result<Revision, CommitError<E>> {
         // The store has committed nothing yet, so a panic of the iterator leaves no doubt.
         self.fill_chunk([(self.sequencer.next_assigned(), changes)], |_| {});
-        self.before_assigning();
-        // From here on, only the end of the engine can refuse the changes.
+        // After these checks, only the end of the engine can refuse the changes.
         let revision = self
-            .admit_chunk(WaitPolicy::Block)
+            .before_assigning()
+            .and_then(|()| self.admit_chunk(WaitPolicy::Block))
             .inspect_err(|_| self.chunk.clear())?;
         self.sequencer.note_numbering(Numbering::EngineForChanges);
         // A mirror that reads the store from now on may see this commit, and then waits for its revision.

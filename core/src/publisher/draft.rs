@@ -6,7 +6,7 @@ use super::Publisher;
 use super::permit::WaitPolicy;
 use crate::change::{PrevValue, Revision};
 use crate::engine::chunk::Chunk;
-use crate::error::{Entries, PublishError};
+use crate::error::{Entries, PublishError, PublishErrorKind};
 use crate::sync::trace::emit;
 
 /// Collects changes from borrowed keys and values, and publishes them together. Returned by [`Publisher::draft`].
@@ -15,11 +15,13 @@ use crate::sync::trace::emit;
 /// before a transaction without changes. One draft can hold many such transactions.
 ///
 /// Without `at`, all changes form one transaction, and the engine gives it the next revision. An empty draft then
-/// uses no revision, so a store that counts its empty commits would get ahead of the engine.
+/// uses no revision, so a store that counts its empty commits would get ahead of the engine. Once
+/// [the store numbers its commits](Publisher#who-numbers-the-revisions), as `at` declares, `publish` refuses a draft that
+/// has changes before its first `at`.
 ///
 /// ```
 /// # use kvwatch_core::Builder;
-/// # let (mut publisher, hub) = Builder::new().start_revision(40).spawn()?;
+/// # let (mut publisher, hub) = Builder::new().last_commit(40).spawn()?;
 /// # let mut watcher = hub.watch("b")?;
 /// let log = String::from("a=1 b=2");
 /// let mut draft = publisher.draft();
@@ -70,6 +72,8 @@ pub struct Draft<'a> {
     current: Option<Revision>,
     /// The revision of the last transaction that began with a change instead of a call of `at`.
     unnamed: Option<Revision>,
+    /// The revision that the engine would give to the changes before the first `at`, if there are any.
+    assigned: Option<Revision>,
     /// Whether the revisions increase. Otherwise a revision names no single transaction, and `publish` refuses them all.
     is_ordered: bool,
     /// The last transaction for which `publish_async` was called, or 0. The store has committed up to there.
@@ -96,6 +100,7 @@ impl Publisher {
             publisher: self,
             current: None,
             unnamed: None,
+            assigned: None,
             is_ordered: true,
             committed: 0,
         }
@@ -109,6 +114,7 @@ impl Draft<'_> {
     pub fn at(&mut self, revision: Revision) -> &mut Self {
         self.is_ordered &= self.publisher.chunk.last_revision() < Some(revision);
         self.current = Some(revision);
+        self.publisher.sequencer.declare_store();
         self.publisher.chunk.begin(revision);
         self
     }
@@ -141,6 +147,9 @@ impl Draft<'_> {
         if self.publisher.chunk.last_revision() != Some(revision) {
             self.publisher.chunk.begin(revision);
             self.unnamed = Some(revision);
+            if self.current.is_none() {
+                self.assigned = Some(revision);
+            }
         }
         self.publisher.chunk.push_borrowed(key, value, prev);
         self
@@ -207,6 +216,7 @@ impl Draft<'_> {
             return false;
         };
         self.unnamed.take_if(|unnamed| *unnamed == revision);
+        self.assigned.take_if(|assigned| *assigned == revision);
         if revision == self.committed {
             // A new attempt under this revision is not committed until its own publish.
             let earlier = chunk.revisions().rfind(|other| *other < revision);
@@ -223,7 +233,8 @@ impl Draft<'_> {
     /// draft.
     ///
     /// # Errors
-    /// As [`Publisher::publish_transactions`]. Nothing is published, and the transactions move into the error.
+    /// As [`Publisher::publish_transactions`], and [`MissingRevision`](PublishErrorKind::MissingRevision) for changes before
+    /// the first `at`, if the store numbers its commits. Nothing is published, and the transactions move into the error. Changes without a revision have 0 there.
     #[inline]
     pub fn publish(&mut self) -> Result<Revision, PublishError<Entries>> {
         self.send(WaitPolicy::Block)
@@ -235,14 +246,15 @@ impl Draft<'_> {
     /// If you then drop the draft without a retry or a rollback, its changes count as committed, not as in doubt:
     ///
     /// - Without `at`, watchers get a lag at once, so you need not call [`Publisher::lost`]. An engine with a
-    ///   [`Replay`](crate::Replay) source ends with [`Unpublished`](crate::EndReason::Unpublished) instead.
+    ///   [`Replay`](crate::Replay) source ends with [`Unpublished`](crate::EndReason::Unpublished) instead. If the store
+    ///   numbers its commits, the engine has no revision for that lag, so the write stays in doubt.
     /// - With `at`, publish the same revisions again, or report them with `lost`. Otherwise, watchers get a lag when a
     ///   later publish starts above them, or end with `Unpublished` at a shutdown.
     ///
     /// ```
     /// # use kvwatch_core::Builder;
     /// # futures::executor::block_on(async {
-    /// # let (mut publisher, _hub) = Builder::new().start_revision(6).spawn()?;
+    /// # let (mut publisher, _hub) = Builder::new().last_commit(6).spawn()?;
     /// assert_eq!(publisher.draft().at(7).put("a", "1").publish_async().await?, 7);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// # }).unwrap();
@@ -267,7 +279,14 @@ impl Draft<'_> {
         self.unnamed = None;
         self.is_ordered = true;
         self.committed = 0;
-        let sent = if self.current.take().is_some() {
+        let has_assigned = self.assigned.take().is_some();
+        let has_store_revisions = self.current.take().is_some();
+        let sent = if has_assigned && self.publisher.sequencer.store_numbers() {
+            // A retry with the returned entries must not use the engine's number either.
+            self.publisher.chunk.unnumber_first();
+            self.publisher.mark_chunk_unpublished(Revision::MAX);
+            Err(PublishErrorKind::MissingRevision)
+        } else if has_store_revisions {
             self.publisher.send_entries(wait)
         } else {
             self.publisher.send_assigned(wait)

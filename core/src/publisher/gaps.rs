@@ -232,9 +232,13 @@ impl Publisher {
         }
     }
 
-    /// Reports a commit that the engine has not numbered yet as lost. It uses up a revision.
+    /// Reports a commit that the engine has not numbered yet as lost. It uses up a revision. If the store numbers its
+    /// commits, the engine has no revision to use, so the write stays in doubt.
     #[cold]
     pub(super) fn report_unknown_commit(&mut self) {
+        if self.sequencer.store_numbers() {
+            return self.sequencer.mark_unknown();
+        }
         self.end_if_revisions_must_match_store();
         self.sequencer.note_numbering(Numbering::EngineForChanges);
         // A stopped engine has nobody to tell.
@@ -243,10 +247,14 @@ impl Publisher {
 
     /// Called before the engine assigns a revision, which is a guess if an earlier write is in doubt.
     #[inline(always)]
-    pub(super) fn before_assigning(&mut self) {
+    pub(super) fn before_assigning(&mut self) -> Result<(), PublishErrorKind> {
+        if self.sequencer.store_numbers() {
+            return Err(PublishErrorKind::MissingRevision);
+        }
         if self.sequencer.is_in_doubt() {
             self.end_if_revisions_must_match_store();
         }
+        Ok(())
     }
 
     /// Called before the engine uses up a revision for a write that may not have one in the store. With a replay source

@@ -51,7 +51,7 @@ impl WaitPolicy {
 /// use kvwatch::{Builder, Change};
 /// use std::time::Duration;
 ///
-/// let (mut publisher, _hub) = Builder::new().spawn()?;
+/// let (mut publisher, _hub) = Builder::new().last_commit(0).spawn()?;
 /// let permit = publisher.reserve_timeout(Duration::from_secs(5))?;
 /// let revision = 1; // The store commits here, and returns its revision.
 /// permit.publish_transactions([(revision, [Change::put("a", "1"), Change::put("b", "2")])])?;
@@ -68,7 +68,7 @@ impl WaitPolicy {
 ///
 /// | next comes | watchers get |
 /// | --- | --- |
-/// | a publish that the engine numbers | a lag, which takes a revision of its own |
+/// | a publish that the engine numbers, unless it is [refused](Publisher#who-numbers-the-revisions) | a lag, which takes a revision of its own |
 /// | the same, with a [`Lineage`](crate::Lineage) or a [`Replay`](crate::Replay) source | the end [`EndReason::Unpublished`], because the engine cannot know the store's next revision |
 /// | a publish of the store's own revision | a lag if it skips a number, even with sparse revisions |
 /// | a [`resync`](Publisher::resync) that skips a number | a lag that does not heal |

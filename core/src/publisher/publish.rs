@@ -32,7 +32,8 @@ impl Publisher {
     /// # Errors
     /// [`Closed`](crate::PublishErrorKind::Closed) if the dispatcher is gone,
     /// [`OnDispatcher`](crate::PublishErrorKind::OnDispatcher) if waiting would block the dispatcher's
-    /// thread, and [`Revision`](crate::PublishErrorKind::Revision) after
+    /// thread, [`MissingRevision`](crate::PublishErrorKind::MissingRevision) if the store numbers its commits, and
+    /// [`Revision`](crate::PublishErrorKind::Revision) after
     /// [`MAX_REVISION`](crate::MAX_REVISION).
     #[doc(alias = "send")]
     pub fn publish(&mut self, change: Change) -> Result<Revision, PublishError<Change>> {
@@ -80,7 +81,7 @@ impl Publisher {
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
-    /// # let (mut publisher, _hub) = Builder::new().start_revision(40).spawn()?;
+    /// let (mut publisher, _hub) = Builder::new().last_commit(40).spawn()?;
     /// publisher.publish_transactions([
     ///     (41, vec![Change::put("a", "1"), Change::put("b", "1")]),
     ///     (44, vec![Change::delete("a")]),
@@ -90,7 +91,7 @@ impl Publisher {
     /// ```
     ///
     /// # Errors
-    /// The errors of [`publish_transaction`](Self::publish_transaction), and
+    /// The errors of [`publish_transaction`](Self::publish_transaction) except `MissingRevision`, and
     /// [`Revision`](crate::PublishErrorKind::Revision) if the revisions do not increase. Nothing is published on
     /// error.
     ///
@@ -109,8 +110,7 @@ impl Publisher {
         self.publish_entries(entries, WaitPolicy::Block)
     }
 
-    /// The last published revision, or [`Builder::start_revision`](crate::Builder::start_revision)
-    /// before the first publish.
+    /// The last published revision. Before the first publish, it is the revision at which the engine has started.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -148,7 +148,9 @@ impl Publisher {
         change: Change,
         wait: WaitPolicy,
     ) -> Result<Revision, PublishError<Change>> {
-        self.before_assigning();
+        if let Err(kind) = self.before_assigning() {
+            return Err(PublishError::new(kind, change));
+        }
         let revision = self.sequencer.next_assigned();
         if revision > MAX_REVISION {
             let (given, last) = (revision, self.sequencer.last());
@@ -202,6 +204,7 @@ impl Publisher {
         entries: impl IntoIterator<Item = (Revision, C)>,
         wait: WaitPolicy,
     ) -> Result<Revision, PublishError<Entries>> {
+        self.sequencer.declare_store();
         self.collect(entries);
         self.send_entries(wait)
             .map_err(|kind| self.refuse(kind, Chunk::into_entries))
@@ -247,7 +250,7 @@ impl Publisher {
     #[inline]
     pub(super) fn send_assigned(&mut self, wait: WaitPolicy) -> Result<Revision, PublishErrorKind> {
         if self.chunk.len() > 0 {
-            self.before_assigning();
+            self.before_assigning()?;
             self.sequencer.note_numbering(Numbering::EngineForChanges);
         }
         if self.chunk.records.len() > 1 {

@@ -44,6 +44,8 @@ use crate::sync::catch_panic;
 /// - With `publish_async` and `publish_transaction_async`, the engine assigns the revision, and watchers get a lag at
 ///   once. An engine with a [`Lineage`](crate::Lineage) or a [`Replay`](crate::Replay) source ends with
 ///   [`EndReason::Unpublished`](crate::EndReason::Unpublished) instead, because it no longer knows the store's next revision.
+///   If [the store numbers its commits](Self#who-numbers-the-revisions), the call would have failed. It takes no revision,
+///   and its write is [in doubt](super::Permit#a-dropped-permit).
 /// - With `publish_transactions_async` and `resync_async`, the store assigns the revisions, so you can publish them
 ///   again. If a later publish skips them, it reports them as [lost](Self::lost). If the publisher shuts down first,
 ///   watchers end with [`EndReason::Unpublished`](crate::EndReason::Unpublished).
@@ -99,7 +101,7 @@ impl Publisher {
     /// ```
     /// # use kvwatch_core::{Builder, Change};
     /// # futures::executor::block_on(async {
-    /// # let (mut publisher, _hub) = Builder::new().start_revision(6).spawn()?;
+    /// # let (mut publisher, _hub) = Builder::new().last_commit(6).spawn()?;
     /// let entries = [(7, vec![Change::put("a", "1")]), (9, vec![Change::delete("a")])];
     /// assert_eq!(publisher.publish_transactions_async(entries).await?, 9);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -112,6 +114,8 @@ impl Publisher {
         &mut self,
         entries: impl IntoIterator<Item = (Revision, C)>,
     ) -> impl Future<Output = Result<Revision, PublishError<Entries>>> {
+        // A cancelled call has passed revisions too.
+        self.sequencer.declare_store();
         self.when_ready(entries, mark_unpublished, |publisher, entries| {
             publisher.publish_entries(entries, WaitPolicy::Awaited)
         })

@@ -58,9 +58,8 @@ impl Publisher {
     /// ```
     ///
     /// # Errors
-    /// [`Full`](crate::PublishErrorKind::Full) if the publisher's queue is full, and
-    /// [`Closed`](crate::PublishErrorKind::Closed) and [`Revision`](crate::PublishErrorKind::Revision) as for
-    /// [`publish`](Self::publish). The error returns the change.
+    /// [`Full`](crate::PublishErrorKind::Full) if the publisher's queue is full, and the errors of
+    /// [`publish`](Self::publish) except `OnDispatcher`. The error returns the change.
     pub fn try_publish(&mut self, change: Change) -> Result<Revision, PublishError<Change>> {
         self.publish_one(change, WaitPolicy::Try)
     }
@@ -114,8 +113,7 @@ impl Publisher {
     /// ```
     ///
     /// # Errors
-    /// [`Closed`](crate::PublishErrorKind::Closed) if the dispatcher is gone, and
-    /// [`Revision`](crate::PublishErrorKind::Revision) after [`MAX_REVISION`](crate::MAX_REVISION).
+    /// As [`publish`](Self::publish), except `OnDispatcher`.
     pub fn publish_lossy(&mut self, change: Change) -> Result<Lossy, PublishError<Change>> {
         let published = self.publish_one(change, WaitPolicy::Try);
         self.or_drop(published, |_, next| (next, next, 1, 1))
@@ -147,7 +145,7 @@ impl Publisher {
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, Lossy};
-    /// # let (mut publisher, _hub) = Builder::new().start_revision(6).spawn()?;
+    /// # let (mut publisher, _hub) = Builder::new().last_commit(6).spawn()?;
     /// let outcome = publisher.publish_transactions_lossy([(7, [Change::put("a", "1")])])?;
     /// assert_eq!(outcome, Lossy::Queued(7));
     /// # Ok::<(), Box<dyn std::error::Error>>(())

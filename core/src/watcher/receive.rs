@@ -7,12 +7,14 @@ use std::time::{Duration, Instant};
 use super::{Closer, Watcher};
 use crate::batch::Batch;
 use crate::change::Revision;
+use crate::end::EndReason;
 use crate::engine::catch_up::{CatchUp, HistoryCursor, Reading};
 use crate::engine::log_reads::{PollingTask, RETRY_PAUSE, ReplayJob};
 use crate::engine::scheduler::blocking::Awaited;
 use crate::engine::scheduler::receiving::{IdleTask, ReceiverState};
 use crate::error::{RecvError, RecvTimeoutError, TryRecvError};
 use crate::event::Event;
+use crate::lagged::Lagged;
 use crate::log::runs::Runs;
 use crate::options::Writer;
 use crate::registry::queue::{Taken, Unread};
@@ -57,6 +59,8 @@ impl Watcher {
             proxy: None,
             delivered: 0,
             not_by,
+            passed: start - 1,
+            read: None,
             cursor: HistoryCursor::default(),
             scheduling: ReceiverState::default(),
             terminated: false,
@@ -74,6 +78,14 @@ impl Watcher {
         if !self.ready.is_empty() {
             return Ok(Filled::Ready);
         }
+        if let Some(lag) = self.stale_lag() {
+            return match self.end_reason() {
+                // A shutdown promises every event, and the store is still there to be read.
+                None | Some(EndReason::ShutDown) => self.report(lag),
+                // The reads may stay stale for good, as after a restore, and the loop must still end.
+                Some(reason) => Err(RecvError::Closed(reason)),
+            };
+        }
         let Closer { engine, queue, .. } = &self.closer;
         let dispatched = || engine.pipeline().revisions.dispatched();
         let mut may_help = true;
@@ -88,9 +100,7 @@ impl Watcher {
                     self.cursor.release();
                     return Ok(Filled::Empty { registered });
                 }
-                Taken::Gap(gap) => {
-                    return Err(RecvError::Lagged(self.cursor.report(engine, queue, gap)));
-                }
+                Taken::Gap(gap) => return self.report(gap),
                 Taken::Ended(reason) => {
                     self.cursor.release();
                     return Err(RecvError::Closed(reason));
@@ -106,9 +116,14 @@ impl Watcher {
     #[inline(never)]
     fn catch_up(
         &mut self,
-        unread: Unread,
+        mut unread: Unread,
         task: Option<PollingTask<'_>>,
     ) -> Result<Filled, RecvError> {
+        if let Unread::History(next) = &mut unread {
+            // Reading what the consumer already has could take so long that the watcher lags again.
+            self.passed = self.passed.max(self.covered());
+            *next = (*next).max(self.passed + 1);
+        }
         let Closer {
             engine,
             queue,
@@ -123,7 +138,7 @@ impl Watcher {
         };
         match self.cursor.read(reading, unread, &mut self.ready) {
             CatchUp::Advanced => Ok(self.accept_runs()),
-            CatchUp::Lagged(lag) => Err(RecvError::Lagged(self.cursor.report(engine, queue, lag))),
+            CatchUp::Lagged(lag) => self.report(lag),
             CatchUp::Waiting => Ok(Filled::Waiting),
             CatchUp::Unavailable => Ok(Filled::Unavailable),
         }
@@ -133,6 +148,12 @@ impl Watcher {
     #[inline(always)]
     fn accept_runs(&mut self) -> Filled {
         self.scheduling = ReceiverState::default();
+        if let Some(run) = self.ready.back() {
+            self.passed = run.last();
+        }
+        if self.read.is_some() {
+            self.skip_covered_events();
+        }
         if self.not_by.is_some() {
             self.leave_out_writer();
         }
@@ -141,6 +162,16 @@ impl Watcher {
         } else {
             Filled::Ready
         }
+    }
+
+    /// Reports a lag, unless the consumer's read of the store has covered it.
+    #[cold]
+    fn report(&mut self, lag: Lagged) -> Result<Filled, RecvError> {
+        let Some(lag) = self.uncovered_part(lag) else {
+            return Ok(Filled::Again);
+        };
+        let Closer { engine, queue, .. } = &self.closer;
+        Err(RecvError::Lagged(self.cursor.report(engine, queue, lag)))
     }
 
     /// Removes the changes of the writer that this watcher skips.

@@ -193,7 +193,7 @@ impl State {
 
     fn launch<E, T>(&self, engine: Engine<T>) -> Result<Started<T>, OpenError<E>> {
         let lineage = Lineage::from_iter(self.epochs.iter().copied());
-        let builder = engine.builder.start_revision(self.last.revision);
+        let builder = engine.builder.last_commit(self.last.revision);
         let launched = (engine.launch)(builder.continues(lineage));
         let (publisher, hub, dispatcher) = launched.map_err(OpenError::Engine)?;
         Ok(Started {

@@ -235,7 +235,7 @@ impl Session {
         // that a watch from revision 1 is not refused as compacted.
         let is_new = revision == 1;
         let builder = (self.options.builder)()
-            .start_revision(if is_new { 0 } else { revision })
+            .last_commit(if is_new { 0 } else { revision })
             .epoch(epoch.unwrap_or_else(|| fastrand::u64(..)));
         let (mut publisher, _) = builder.spawn()?;
         if is_new {

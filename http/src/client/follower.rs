@@ -41,7 +41,7 @@ impl Plan {
         let start = hello
             .start
             .ok_or_else(|| ClientError::not_kvwatch("it has no start"))?;
-        let mut builder = (self.engine)().start_revision(start).epoch(hello.epoch);
+        let mut builder = (self.engine)().last_commit(start).epoch(hello.epoch);
         let backlog = Backlog::new(Arc::clone(link), self.query.prev);
         if !builder.has_replay() {
             builder = builder.replay(backlog.clone());

@@ -151,7 +151,7 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
         if !error.is_retryable() || self.shared.hub.end_reason().is_some() {
             return None;
         }
-        let backoff = backoff.or(self.reads.is_behind.then_some(STORE_BEHIND))?;
+        let backoff = backoff.or(self.judge.is_behind().then_some(STORE_BEHIND))?;
         let failures = match self.shared.health() {
             Health::Failing { reads, .. } => reads,
             _ => 1,

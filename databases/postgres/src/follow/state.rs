@@ -171,7 +171,7 @@ impl State {
     fn restart(&mut self, mut rows: Snapshot) -> Result<(), Error> {
         // No mirror of the old hub can take a later revision for its own.
         let revision = self.rows.get().revision() + 1;
-        let (publisher, _) = self.engine.same_limits().start_revision(revision).spawn()?;
+        let (publisher, _) = self.engine.same_limits().last_commit(revision).spawn()?;
         rows.apply(revision, &[] as &[Change]);
         self.publish(Update::Reset)?;
         self.rows.set(rows);

@@ -107,7 +107,7 @@ pub(crate) fn start(
                 backlog: request.backlog,
                 incomplete_rows: request.incomplete_rows,
             };
-            let engine = engine.start_revision(last.unsigned_abs());
+            let engine = engine.last_commit(last.unsigned_abs());
             let engine = engine.replay(replay.clone());
             let (publisher, hub) = epochs::continue_log(log, &ends, engine, &evidence)?;
             let mark = state::mark(log, last).doing(doing)?.unwrap_or_default();
