@@ -51,8 +51,10 @@ impl Store for Shared {
         let mut next = map.clone(); // Simple, and right if the operation fails.
         let answer = operation.run(&mut next)?;
         if !next.changes.is_empty() {
-            let published = publisher.publish_transaction(next.changes.drain(..));
-            next.revision = published.map_err(StoreError::failed)?;
+            next.revision += 1;
+            let published =
+                publisher.publish_transactions([(next.revision, next.changes.drain(..))]);
+            published.map_err(StoreError::failed)?;
         }
         *map = next;
         Ok(answer)
@@ -66,10 +68,8 @@ impl Store for Shared {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let address = std::env::args().nth(1).ok_or("usage: etcd_serve ADDRESS")?;
-    let start = clock_revision()?; // A store on disk passes its last commit instead.
-    let (mut publisher, hub) = Builder::new().start_revision(start).spawn()?;
-    // The start revision counts as compacted, so a watch that began there could not resume.
-    let revision = publisher.publish_transaction([])?;
+    let revision = clock_revision()?; // A store on disk uses its last commit instead.
+    let (publisher, hub) = Builder::new().last_commit(revision).spawn()?;
     let map = Map {
         revision,
         ..Map::default()

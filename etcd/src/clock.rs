@@ -23,9 +23,8 @@ const MAX_ISSUED: usize = 4096;
 /// two starts.
 ///
 /// A client can also come from a run with higher revisions: from a copy of the program that has started later, or
-/// from before the clock was set back. [`Etcd::for_hub`](crate::Etcd::for_hub) and
-/// [`Etcd::for_mirror`](crate::Etcd::for_mirror) end its watch as compacted too, because it starts beyond the hub's next
-/// revision. They recognize the hub by its start revision, so pass the result unchanged, and leave `sparse_revisions` off.
+/// from before the clock was set back. The services end its watch as compacted too, because it starts beyond the hub's
+/// next revision. They recognize the hub by its start revision, so pass the result unchanged, and leave `sparse_revisions` off.
 /// **They cannot detect a client whose revision this run has also used.**
 ///
 /// The revisions have 16 digits. JavaScript reads them exactly, but Lua's JSON library rounds them.

@@ -31,8 +31,8 @@ const HEALTH_KEY: &str = "health";
 /// both are 0. Requests that compare, sort or filter keys by them fail with UNIMPLEMENTED, as do writes, leases and
 /// compactions.
 ///
-/// The hub's builder must have got a [`start_revision`](kvwatch::Builder::start_revision): the store's last commit, or
-/// [the clock](crate::clock_revision). Otherwise [`Etcd::serve`] fails, and the services refuse watches. While the hub is at
+/// The hub's builder must have got the store's [last commit](kvwatch::Builder::last_commit), or
+/// [the clock](crate::clock_revision) as its start revision. Otherwise [`Etcd::serve`] fails, and the services refuse watches. While the hub is at
 /// revision 0, new watches wait for its first revision. If the hub has started at the clock, `for_hub` and `for_mirror` end
 /// a watch as compacted if it starts beyond the next revision.
 pub struct HubStore<T = Raw> {
@@ -52,7 +52,7 @@ impl Etcd<HubStore> {
     ///
     /// ```no_run
     /// # async fn serve(last_commit: u64) -> Result<(), Box<dyn std::error::Error>> {
-    /// let (publisher, hub) = kvwatch::Builder::new().start_revision(last_commit).spawn()?;
+    /// let (publisher, hub) = kvwatch::Builder::new().last_commit(last_commit).spawn()?;
     /// let etcd = kvwatch_etcd::Etcd::for_hub(hub).build();
     /// etcd.serve("127.0.0.1:2379").await?;
     /// # Ok(())

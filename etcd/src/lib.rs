@@ -7,8 +7,8 @@
 //! | follow an etcd cluster with many watchers | feature `source`: `source::EtcdSource` |
 //! | put a watch proxy in front of a cluster | feature `proxy`: `proxy::EtcdProxy` |
 //!
-//! Build the hub with `Builder::start_revision`, so that its revisions do not start over at a restart. Pass the store's last commit, or
-//! `clock_revision()` if the store keeps no revision.
+//! Build the hub with `Builder::last_commit`, so that its revisions do not start over at a restart. If the store keeps no revision,
+//! pass `clock_revision()` to `Builder::start_revision` instead.
 //!
 //! `Etcd::serve` runs the gRPC services on an address, and `Etcd::serve_on` adds TLS and a stop signal. They also run in your own [`tonic`] server, with its TLS, its interceptors and its other services:
 //!

@@ -23,7 +23,7 @@ pub(crate) enum Refusal {
     NotLive,
     #[error(
         "kvwatch: this hub's revisions start over at each restart, so clients would miss changes. Add \
-         `.start_revision(last_commit)` to its builder, or `.start_revision(kvwatch_etcd::clock_revision()?)` if the \
+         `.last_commit(revision)` to its builder, or `.start_revision(kvwatch_etcd::clock_revision()?)` if the \
          store keeps no revision. The sources for PostgreSQL and read-only SQLite always start over, and cannot be served"
     )]
     StartsOver,

@@ -28,7 +28,7 @@ use crate::wire::mvccpb::Event;
 ///
 /// [`write`](Self::write) publishes each change to the hub once it is durable and readable, under the store's
 /// own revisions. Clients expect that an empty store is at revision 1
-/// ([`Builder::start_revision`](kvwatch::Builder::start_revision)), and that each write adds 1.
+/// ([`Builder::last_commit`](kvwatch::Builder::last_commit)), and that each write adds 1.
 ///
 /// If the store keeps a log of its changes, give it to the hub with
 /// [`Builder::replay`](kvwatch::Builder::replay). Watches can then start at any revision that is not

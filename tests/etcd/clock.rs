@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use kvwatch::mirror::{Snapshot, SnapshotRequest};
-use kvwatch::{Builder, Mirror, Publisher, Revision, Selector};
+use kvwatch::{Builder, Hub, Mirror, Publisher, Revision, Selector};
 use kvwatch_etcd::wire::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use kvwatch_etcd::{Etcd, EtcdBuilder, Store, clock_revision};
 use kvwatch_tests::etcd::WatchStream;
@@ -71,7 +71,7 @@ async fn watch_from_a_later_run_is_compacted() {
             let (stream, _) = watch(etcd, now + ahead).await;
             let response = respond(stream, &mut publisher, now + ahead).await;
             assert!(response.canceled, "{response:?}");
-            assert_eq!(response.compact_revision.cast_unsigned(), now + 1);
+            assert_eq!(response.compact_revision.cast_unsigned(), now);
         }
     }
 }
@@ -105,11 +105,63 @@ async fn future_watch_waits_on_other_hubs() {
 }
 
 #[tokio::test]
-async fn future_watch_waits_on_an_own_store() {
+async fn future_watch_of_an_own_store_is_compacted() {
     let (mut publisher, hub) = at_clock().spawn().unwrap();
     let start = hub.revision() + AHEAD;
     let (stream, _) = watch(Etcd::builder(hub, Arc::new(WithWrites)), start).await;
-    assert_has_event(&respond(stream, &mut publisher, start).await, start);
+    assert!(respond(stream, &mut publisher, start).await.canceled);
+}
+
+#[tokio::test]
+async fn future_watch_waits_on_an_own_store_with_revisions() {
+    let (mut publisher, hub) = Builder::new().start_revision(8).spawn().unwrap();
+    let (stream, _) = watch(Etcd::builder(hub, Arc::new(WithWrites)), 20).await;
+    assert_has_event(&respond(stream, &mut publisher, 20).await, 20);
+}
+
+/// Watches from `start` as a client that resumes `skip` revisions after each compacted one. Returns the watch and the
+/// number of refusals.
+async fn resume(hub: &Hub, mut start: Revision, skip: Revision) -> (WatchStream, usize) {
+    for refusals in 0..5 {
+        let (mut stream, _) = watch(Etcd::for_hub(hub.clone()), start).await;
+        // The response to this request follows a refusal.
+        stream.progress();
+        let compacted = stream.next().await.unwrap().compact_revision;
+        if compacted == 0 {
+            return (stream, refusals);
+        }
+        start = compacted.cast_unsigned() + skip;
+    }
+    panic!("the client is refused again and again");
+}
+
+#[tokio::test]
+async fn client_of_another_run_is_refused_once() {
+    for history in [0, 100] {
+        for skip in [0, 1] {
+            for offset in [-1000, 1000] {
+                let (mut publisher, hub) = at_clock().history_events(history).spawn().unwrap();
+                let start = hub.revision().saturating_add_signed(offset);
+                let (stream, refusals) = resume(&hub, start, skip).await;
+                assert_eq!(refusals, 1);
+                let next = hub.revision() + 1;
+                assert_has_event(&respond(stream, &mut publisher, next).await, next);
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn client_resumes_after_writes_without_a_history() {
+    for skip in [0, 1] {
+        for offset in [-1000, 1000] {
+            let (mut publisher, hub) = at_clock().history_events(0).spawn().unwrap();
+            let now = publisher.publish(put("k")).unwrap();
+            hub.wait_for_async(now).await.unwrap();
+            let (stream, _) = resume(&hub, now.saturating_add_signed(offset), skip).await;
+            assert_has_event(&respond(stream, &mut publisher, now + 1).await, now + 1);
+        }
+    }
 }
 
 #[tokio::test]

@@ -59,7 +59,7 @@ async fn refusal(etcd: EtcdBuilder<impl Store>) -> Option<String> {
 async fn assert_starts_over(etcd: EtcdBuilder<impl Store>) {
     let error = refusal(etcd).await.expect("it is refused");
     for line in [
-        ".start_revision(last_commit)",
+        ".last_commit(revision)",
         ".start_revision(kvwatch_etcd::clock_revision()?)",
     ] {
         assert!(error.contains(line), "{error}");
@@ -94,7 +94,7 @@ async fn refuses_a_hub_without_a_start_revision() {
 #[tokio::test]
 async fn own_tonic_server_refuses_the_watches() {
     for (builder, remedy) in [
-        (Builder::new(), ".start_revision(last_commit)"),
+        (Builder::new(), ".last_commit(revision)"),
         (Builder::new().start_revision(0), "at revision 1"),
     ] {
         let (_publisher, hub) = builder.spawn().unwrap();

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{Shared, WeakShared};
+use kvwatch::Revision;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
@@ -40,6 +41,25 @@ const NOT_SERVING: &str = "this node serves no clients until its barrier succeed
 
 /// The wait for a free slot, and then the barrier.
 type Round = BoxFuture<(), Arc<dyn Error + Send + Sync>>;
+
+/// The result of the user's function.
+pub(super) trait ReadIndex {
+    /// The revision that the hub must reach.
+    fn revision(self) -> Revision;
+}
+
+impl ReadIndex for Revision {
+    fn revision(self) -> Revision {
+        self
+    }
+}
+
+/// The function has waited by itself.
+impl ReadIndex for () {
+    fn revision(self) -> Revision {
+        0
+    }
+}
 
 pub(crate) struct Barrier {
     begin: Box<dyn Fn() -> BoxFuture<(), StdError> + Send + Sync>,

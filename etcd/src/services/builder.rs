@@ -8,7 +8,7 @@ use std::time::Duration;
 use kvwatch::Hub;
 use kvwatch::source::Source;
 
-use super::barrier::Barrier;
+use super::barrier::{Barrier, ReadIndex};
 use super::context::{Bounds, History};
 use super::etcd::{Etcd, Serves};
 use super::followed::Followed;
@@ -205,8 +205,9 @@ impl<S: Store> EtcdBuilder<S> {
     /// Makes reads on a node of a cluster linearizable. Default: none, so a node that [lists several members](Etcd::set_cluster)
     /// serves only serializable reads.
     ///
-    /// The future of `barrier` must resolve once this node has applied and published everything that the cluster committed
-    /// before the call. With Raft, ask the leader for its read index, and wait until the hub has reached it.
+    /// The future of `barrier` returns the [`Revision`](kvwatch::Revision) of the cluster's last commit, as of the call or
+    /// later. With Raft, that is the leader's read index. The service then waits until the hub has reached that revision. A
+    /// future may return `()` instead, if it has itself waited until this node has applied and published those commits.
     ///
     /// | request | waits for a barrier |
     /// | --- | --- |
@@ -217,7 +218,7 @@ impl<S: Store> EtcdBuilder<S> {
     /// | a read of keys that the user may not read | never |
     /// | watches, writes, `MemberList`, `Status` | never |
     ///
-    /// The client gets UNAVAILABLE if the future fails, if it takes longer than `timeout`, or if the node
+    /// The client gets UNAVAILABLE if the future fails, if it and the wait for the hub take longer than `timeout`, or if the node
     /// [loses its leader](Etcd::set_has_leader). The future's error goes to the log. Choose a timeout that leaves clients time to
     /// try another node: `etcdctl` gives up after 5 s.
     ///
@@ -232,26 +233,29 @@ impl<S: Store> EtcdBuilder<S> {
     ///
     /// # async fn read_index_of_leader() -> std::io::Result<u64> { Ok(1) }
     /// # fn example(mirror: kvwatch::Mirror) {
-    /// let hub = mirror.hub();
-    /// let barrier = move || {
-    ///     let hub = hub.clone();
-    ///     async move {
-    ///         hub.wait_for_async(read_index_of_leader().await?).await?;
-    ///         Ok(())
-    ///     }
-    /// };
+    /// let barrier = || async { Ok(read_index_of_leader().await?) };
     /// let etcd = kvwatch_etcd::Etcd::for_mirror(mirror).read_barrier(Duration::from_secs(2), barrier).build();
     /// # }
     /// ```
-    pub fn read_barrier<F>(
+    #[expect(private_bounds, reason = "the docs name both types")]
+    pub fn read_barrier<F, R: ReadIndex>(
         mut self,
         timeout: Duration,
         barrier: impl Fn() -> F + Send + Sync + 'static,
     ) -> Self
     where
-        F: Future<Output = Result<(), Box<dyn Error + Send + Sync>>> + Send + 'static,
+        F: Future<Output = Result<R, Box<dyn Error + Send + Sync>>> + Send + 'static,
     {
-        self.barrier = Some(Barrier::new(timeout, move || Box::pin(barrier())));
+        let first_hub = self.hub.clone();
+        let source = self.source.clone();
+        self.barrier = Some(Barrier::new(timeout, move || {
+            let hub = (source.as_ref()).map_or_else(|| first_hub.clone(), Source::hub);
+            let index = barrier();
+            Box::pin(async move {
+                let revision = index.await?.revision();
+                Ok(hub.wait_for_async(revision).await?)
+            })
+        }));
         self
     }
 
@@ -261,9 +265,8 @@ impl<S: Store> EtcdBuilder<S> {
         let users = Users::new(Arc::clone(&self.store), self.users, self.logins);
         let node = Node::new(self.identity);
         let mut history = History::new(self.hub, Arc::clone(&node));
-        // A store of the user's own may share its revisions with other nodes. A source's watches use
-        // the histories of `Followed`, which have no such start.
-        history.clock_start = clock_start(&history.hub).filter(|_| self.serves != Serves::Writes);
+        // A source's watches use the histories of `Followed`, which have no such start.
+        history.clock_start = clock_start(&history.hub);
         Etcd {
             followed: (self.source).map(|source| Followed::new(source, move || Arc::clone(&node))),
             store: self.store,
@@ -292,7 +295,7 @@ impl<S> fmt::Debug for EtcdBuilder<S> {
 impl<S: Store> Etcd<S> {
     /// Services over a hub and the store that publishes to it.
     ///
-    /// The hub's builder must have got a [`start_revision`](kvwatch::Builder::start_revision). The hub must also be above
+    /// The hub's builder must have got a [`last_commit`](kvwatch::Builder::last_commit) or a `start_revision`. The hub must also be above
     /// revision 0. Otherwise [`serve`](Self::serve) fails, and the services refuse watches.
     ///
     /// ```
@@ -310,7 +313,7 @@ impl<S: Store> Etcd<S> {
     /// # let stored_revision = None;
     /// // Clients expect an empty store to be at revision 1.
     /// let last_commit = stored_revision.unwrap_or(1);
-    /// let (publisher, hub) = Builder::new().start_revision(last_commit).spawn()?;
+    /// let (publisher, hub) = Builder::new().last_commit(last_commit).spawn()?;
     /// let store = Arc::new(MyStore(publisher));
     /// let etcd = Etcd::builder(hub, store).build();
     /// # Ok::<(), Box<dyn std::error::Error>>(())

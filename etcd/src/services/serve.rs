@@ -112,7 +112,7 @@ impl<S: Store> Etcd<S> {
     /// ```
     ///
     /// # Errors
-    /// - At once, if the hub's builder never got a [`start_revision`](kvwatch::Builder::start_revision). Its revisions would
+    /// - At once, if the hub's builder got neither a [`last_commit`](kvwatch::Builder::last_commit) nor a `start_revision`. Its revisions would
     ///   start over at each restart, and clients would miss changes.
     /// - At once, if a store from [`builder`](Self::builder) is at revision 0.
     /// - If the hub ends with [`EndReason::Failed`] or [`EndReason::PublisherPanicked`].

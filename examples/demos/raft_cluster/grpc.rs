@@ -3,7 +3,7 @@
 use std::future::pending;
 use std::time::Duration;
 
-use kvwatch::{Hub, Mirror};
+use kvwatch::{Mirror, Revision};
 use kvwatch_etcd::wire::etcdserverpb::Member;
 use kvwatch_etcd::{Etcd, HubStore, Identity};
 use openraft::{Raft, RaftMetrics};
@@ -28,13 +28,12 @@ pub(super) async fn serve(
     mirror: Mirror,
     listener: TcpListener,
 ) -> Result<(), AnyError> {
-    let hub = mirror.hub();
     let mut identity = Identity::default();
     identity.member_id = raft.metrics().borrow().id;
     let barrier = {
         let raft = raft.clone();
         let network = network.clone();
-        move || catch_up(raft.clone(), network.clone(), hub.clone())
+        move || ask_leader(raft.clone(), network.clone())
     };
     let etcd = Etcd::for_mirror(mirror)
         .identity(identity)
@@ -59,16 +58,15 @@ pub(super) async fn serve(
     Ok(())
 }
 
-/// Waits until this node has published every entry that the cluster has committed by now.
-async fn catch_up(raft: Raft<TypeConfig>, network: Network, hub: Hub) -> Result<(), AnyError> {
+/// Returns the index of the last entry that the cluster has committed by now.
+async fn ask_leader(raft: Raft<TypeConfig>, network: Network) -> Result<Revision, AnyError> {
     let id = raft.metrics().borrow().id;
     // Ask again during an election. The barrier's timeout ends this loop.
     loop {
         if let Some(leader) = raft.current_leader().await
             && let Ok(index) = network.read_index(id, leader).await
         {
-            hub.wait_for_async(index).await?;
-            return Ok(());
+            return Ok(index);
         }
         sleep(Duration::from_millis(raft.config().heartbeat_interval)).await;
     }

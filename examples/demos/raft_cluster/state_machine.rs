@@ -154,7 +154,7 @@ impl StateMachine {
     /// If the dispatcher's thread cannot be started.
     pub fn open(file: SnapshotFile, builder: Builder) -> Result<(Self, Store, Hub), AnyError> {
         let state = file.read().unwrap_or_default();
-        let (publisher, hub) = builder.start_revision(state.revision()).spawn()?;
+        let (publisher, hub) = builder.last_commit(state.revision()).spawn()?;
         let store = Store {
             state: Arc::new(RwLock::new(state)),
             installed: Arc::default(),

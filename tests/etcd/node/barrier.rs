@@ -15,7 +15,7 @@ use kvwatch_etcd::wire::etcdserverpb::{
     RequestOp, StatusRequest, TxnRequest,
 };
 use kvwatch_etcd::{Etcd, User};
-use kvwatch_tests::HANG;
+use kvwatch_tests::{HANG, inline_engine};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -96,6 +96,26 @@ fn txn(serializable: &[bool]) -> TxnRequest {
 fn spawn_read(node: &Node) -> JoinHandle<Result<Response<RangeResponse>, Status>> {
     let mut kv = node.client.kv();
     tokio::spawn(async move { kv.range(range(false)).await })
+}
+
+#[tokio::test(start_paused = true)]
+async fn read_waits_for_the_returned_revision() {
+    let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new().last_commit(1));
+    let read = |_| io::Result::Ok(Snapshot::at(1));
+    let (mirror, mut driver) = Mirror::watch(&hub, Selector::all(), read).unwrap();
+    tokio::spawn(async move { driver.run_async().await });
+    let limit = Duration::from_secs(2);
+    let etcd = Etcd::for_mirror(mirror).read_barrier(limit, async || Ok(2));
+    let etcd = etcd.build();
+    let read = || etcd.range(tonic::Request::new(range(false)));
+
+    let refused = read().await.unwrap_err();
+    assert_eq!(refused.message(), "etcdserver: request timed out");
+    let mut waiting = read();
+    assert!(poll!(&mut waiting).is_pending());
+    let entry = (2, [Change::put("k", "new")]);
+    publisher.publish_transactions([entry]).unwrap();
+    assert_eq!(waiting.await.unwrap().get_ref().kvs[0].value, "new");
 }
 
 #[tokio::test]

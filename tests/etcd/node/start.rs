@@ -62,7 +62,7 @@ async fn each_retry_has_twice_the_time() {
     let (begun, barriers) = flume::unbounded();
     let etcd = Etcd::for_hub(hub).read_barrier(Duration::from_secs(10), move || {
         begun.send(Instant::now()).unwrap();
-        pending()
+        pending::<Result<(), _>>()
     });
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let without_tls = async |stream| Ok(stream);

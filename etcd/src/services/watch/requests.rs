@@ -190,8 +190,10 @@ impl<H: Host> WatchStream<H> {
                 Ok(())
             }
             Err(WatchError::Compacted { oldest, .. }) => {
+                // Clients resume at the compacted revision or at the next one. A start at the clock serves both.
+                let start = (self.history.clock_start).filter(|start| start + 1 == oldest);
                 self.send(created(id, self.history.hub.revision()));
-                self.send(compacted(id, oldest));
+                self.send(compacted(id, start.unwrap_or(oldest)));
                 Ok(())
             }
             Err(WatchError::Closed(EndReason::SourceReset)) => self.create_later(request),
@@ -240,8 +242,12 @@ impl<H: Host> WatchStream<H> {
             return Err(refused);
         }
         if self.history.clock_start.is_some() && requested > now + 1 {
-            // The client has its revision from another run, and would miss every change up to that revision.
-            return Err(refused);
+            // The client has its revision from another run, and would miss every change up to that revision. The
+            // refusal names the current revision, or a client that resumes after the named one would be refused again.
+            return Err(WatchError::Compacted {
+                requested,
+                oldest: now,
+            });
         }
         if self.history.clock_start == Some(requested) {
             // A watch that began before the first publish resumes here. No commit has this revision.
