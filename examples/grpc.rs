@@ -35,7 +35,7 @@ async fn print(mut watcher: Watcher) -> Result<()> {
 async fn main() -> Result<()> {
     let address = std::env::args().nth(1).ok_or("usage: grpc ADDRESS")?;
     // This store keeps nothing. A real one passes the index of its last applied entry.
-    let (publisher, hub) = Builder::new().start_revision(clock_revision()?).spawn()?;
+    let (publisher, hub) = Builder::new().last_commit(clock_revision()?).spawn()?;
     let embedded = print(hub.watch(Selector::prefix("app/"))?);
     let remote = async { Ok(Etcd::for_hub(hub).build().serve(address).await?) };
     // Ctrl-C drops the publisher. Both watchers get the remaining events, and then end.

@@ -14,7 +14,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut state = Snapshot::at(7);
     state.insert("config/greeting", "Hello");
     let store = Arc::new(Mutex::new(state));
-    let (mut publisher, hub) = Builder::new().start_revision(7).spawn()?;
+    let (mut publisher, hub) = Builder::new().last_commit(7).spawn()?;
 
     // The mirror reads the store when it starts, and again if it has missed events.
     let reader = Arc::clone(&store);
@@ -30,7 +30,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut state = store.lock().expect("no writer panics");
     state.apply(8, [&change]);
     drop(state);
-    let written = publisher.publish(change)?;
+    let written = publisher.publish_transactions([(8, [change])])?;
 
     // Any number of threads take views. This one waits until it sees its own write.
     let view = settings.wait_for(written, Duration::from_secs(10))?;

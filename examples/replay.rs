@@ -50,7 +50,7 @@ fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
     let lineage: Lineage = log.get(0)?.map_or("".parse(), |it| it.value().parse())?;
 
     // The log also serves commits that a crash kept from being published.
-    let engine = Builder::new().start_revision(last).continues(lineage);
+    let engine = Builder::new().last_commit(last).continues(lineage);
     let (mut publisher, hub) = engine.replay(Log(Arc::clone(&database))).spawn()?;
     log.insert(0, hub.lineage().to_string().as_str())?;
     drop(log);

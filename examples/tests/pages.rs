@@ -65,12 +65,9 @@ fn own_store_continues_its_revisions_after_a_restart() {
             .arg(directory.path().join("store"))
             .output()
             .unwrap();
-        let rows = r#"{b"app/port": b"80"}"#;
         assert_eq!(
             String::from_utf8(done.stdout).unwrap(),
-            format!(
-                "the mirror has 1 key at revision {revision}\nthe cache has {rows}\nthe resumed copy has {rows}\n"
-            )
+            format!("the mirror has 1 key at revision {revision}\n")
         );
     }
 }

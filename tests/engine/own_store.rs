@@ -4,26 +4,24 @@
 #[allow(dead_code, reason = "`main` runs in the tests of the examples")]
 mod example;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
 use std::{io, thread};
 
-use futures::StreamExt as _;
-use futures::channel::oneshot;
-use futures::executor::block_on;
 use kvwatch::mirror::View;
-use kvwatch::{Bookmark, Builder, EndReason, Selector, TryRecvError, Watcher};
+use kvwatch::{Bookmark, Builder, Bytes, EndReason, RecvError, Selector, TryRecvError};
 use kvwatch_tests::{HANG, join_in_time};
 use redb::backends::InMemoryBackend;
 use redb::{Database, StorageBackend, TableDefinition};
 
-use self::example::{Cache, Rows, Store};
+use self::example::Store;
+use crate::follow_node;
 
 fn keys() -> Selector {
     Selector::prefix("app/")
 }
 
-fn rows(view: &View) -> Rows {
+fn rows(view: &View) -> Vec<(Bytes, Bytes)> {
     let rows = view.iter();
     rows.map(|(key, value)| (key.clone(), value.clone()))
         .collect()
@@ -58,82 +56,74 @@ fn write_beside(store: &Store, seed: u64, beside: impl FnOnce()) {
     });
 }
 
-async fn follow(store: Arc<Store>, mut cache: Cache, mut watcher: Watcher) -> Rows {
-    while let Some(item) = watcher.next().await {
-        cache.handle(&store, item).unwrap();
-    }
-    cache.rows
+/// Runs the guide's `follow` until the store closes, and returns the last save. `on_save` runs at each save.
+fn follow(
+    store: &Store,
+    mut saved: Option<(View, Bookmark)>,
+    mut on_save: impl FnMut(),
+) -> (View, Bookmark) {
+    let read = || store.read(&Selector::all());
+    let followed = follow_node::run(&store.hub, read, saved.clone(), |rows, bookmark| {
+        saved = Some((rows.clone(), bookmark));
+        on_save();
+        Ok(())
+    });
+    followed.unwrap();
+    saved.unwrap()
 }
 
-/// Starts a copy for a thread, for tokio and for async-std. The returned function lets them receive.
-fn start_copies(
-    store: &Arc<Store>,
-    tokio: &tokio::runtime::Runtime,
-) -> impl FnOnce() -> [oneshot::Receiver<Rows>; 3] + use<> {
-    let copies = [(); 3].map(|()| (store.clone(), Cache::start(store, keys()).unwrap()));
-    let tokio = tokio.handle().clone();
-    move || {
-        let [on_thread, on_tokio, on_async_std] = copies;
-        let (from_thread, thread_rows) = oneshot::channel();
-        thread::spawn(move || {
-            let (store, (mut cache, mut watcher)) = on_thread;
-            for item in watcher.iter() {
-                cache.handle(&store, item).unwrap();
-            }
-            drop(store);
-            from_thread.send(cache.rows)
-        });
-        let task = |(store, (cache, watcher))| {
-            let (done, rows) = oneshot::channel();
-            (
-                async { done.send(follow(store, cache, watcher).await) },
-                rows,
-            )
-        };
-        let (future, tokio_rows) = task(on_tokio);
-        tokio.spawn(future);
-        let (future, async_std_rows) = task(on_async_std);
-        async_std::task::spawn(future);
-        [thread_rows, tokio_rows, async_std_rows]
-    }
+/// Runs `write` once the copy has started, and then closes the store.
+fn follow_beside(
+    store: &Store,
+    saved: Option<(View, Bookmark)>,
+    write: impl FnOnce(),
+) -> (View, Bookmark) {
+    let mut write = Some(write);
+    follow(store, saved, || {
+        if let Some(write) = write.take() {
+            write();
+            store.close().unwrap();
+        }
+    })
+}
+
+/// Starts a copy on a thread. It receives nothing until the sender is dropped.
+fn start_copy(store: &Arc<Store>) -> (thread::JoinHandle<View>, mpsc::SyncSender<()>) {
+    let store = Arc::clone(store);
+    let (hold, held) = mpsc::sync_channel(0);
+    let copy = thread::spawn(move || follow(&store, None, || while held.recv().is_ok() {}).0);
+    hold.send(()).unwrap();
+    (copy, hold)
 }
 
 #[test]
 fn every_copy_equals_the_store() {
     let directory = tempfile::tempdir().unwrap();
-    let tokio = tokio::runtime::Runtime::new().unwrap();
     for start in 0..3 {
         let engine = Builder::new().history_events(8).queue_capacity(4);
         let store = Arc::new(Store::open(&directory.path().join("store"), engine).unwrap());
         let (mirror, mirror_thread) = example::mirror(store.clone(), keys()).unwrap();
-        let mut copies = Vec::from(start_copies(&store, &tokio)());
+        let mut copies = vec![start_copy(&store).0];
 
-        // These copies receive nothing until the history has lost their events.
-        let release_slow = start_copies(&store, &tokio);
-        write_beside(&store, start * 2, || {
-            copies.extend(start_copies(&store, &tokio)());
-        });
-        write_beside(&store, start * 2 + 1, || copies.extend(release_slow()));
-        // These follow many empty commits, and precede further changes.
-        copies.extend(start_copies(&store, &tokio)());
-        let (mut late, mut watcher) = Cache::start(&store, keys()).unwrap();
+        // This copy receives nothing until the history has lost its events.
+        let (slow, hold) = start_copy(&store);
+        write_beside(&store, start * 2, || copies.push(start_copy(&store).0));
+        write_beside(&store, start * 2 + 1, || drop(hold));
+        // The last copy follows many empty commits, and precedes a further change.
+        copies.extend([slow, start_copy(&store).0]);
         store
             .write(&[("app/late", Some(&start.to_string()))])
             .unwrap();
 
         let stored = store.read(&keys()).unwrap().into_view();
-        // Check before `close`, whose lag would repair wrong copies.
-        for item in watcher.try_iter() {
-            late.handle(&store, item).unwrap();
-        }
-        assert!(late.rows == rows(&stored), "the copy has skipped a change");
+        let all = store.read(&Selector::all()).unwrap().into_view();
         assert_eq!(store.hub.revision(), stored.revision());
         store.close().unwrap();
         store.write(&[("app/closed", Some(""))]).unwrap_err();
         for copy in copies {
-            assert_eq!(block_on(copy).unwrap(), rows(&stored));
+            assert_eq!(rows(&join_in_time(copy)), rows(&all));
         }
-        assert!(store.hub.stats().lagged >= 3);
+        assert!(store.hub.stats().lagged > 0);
         let view = mirror.wait_for(stored.revision(), HANG).unwrap();
         assert_eq!(rows(&view), rows(&stored));
         assert_eq!(store.read(&keys()).unwrap().revision(), stored.revision());
@@ -145,19 +135,15 @@ fn every_copy_equals_the_store() {
 fn close_reports_an_unpublished_commit() {
     let directory = tempfile::tempdir().unwrap();
     let store = Store::open(&directory.path().join("store"), Builder::new()).unwrap();
-    let (mut cache, mut watcher) = Cache::start(&store, keys()).unwrap();
-    let transaction = store.database.begin_write().unwrap();
-    let data = transaction.open_table(TableDefinition::<&[u8], &[u8]>::new("data"));
-    data.unwrap().insert(&b"app/a"[..], &b"1"[..]).unwrap();
-    let revision = transaction.open_table(TableDefinition::<(), u64>::new("revision"));
-    revision.unwrap().insert((), 1).unwrap();
-    transaction.commit().unwrap();
-
-    store.close().unwrap();
-    for item in watcher.iter() {
-        cache.handle(&store, item).unwrap();
-    }
-    assert_eq!(cache.rows, Rows::from([("app/a".into(), "1".into())]));
+    let (copy, _) = follow_beside(&store, None, || {
+        let transaction = store.database.begin_write().unwrap();
+        let data = transaction.open_table(TableDefinition::<&[u8], &[u8]>::new("data"));
+        data.unwrap().insert(&b"app/a"[..], &b"1"[..]).unwrap();
+        let revision = transaction.open_table(TableDefinition::<(), u64>::new("revision"));
+        revision.unwrap().insert((), 1).unwrap();
+        transaction.commit().unwrap();
+    });
+    assert_eq!(rows(&copy), [("app/a".into(), "1".into())]);
 }
 
 /// A disk that takes every write, but can fail to confirm it.
@@ -248,79 +234,22 @@ fn commit_that_the_store_lacks_causes_no_lag() {
     assert!(watcher.iter().all(|item| item.is_ok()));
 }
 
-/// Follows until the save after the first item, and then stops as if killed.
-fn save_one_item(store: &Store, (mut cache, watcher): (Cache, Watcher)) -> (Rows, Bookmark) {
-    let mut saves = Vec::new();
-    let save = |rows: &Rows, bookmark| {
-        saves.push((rows.clone(), bookmark));
-        if saves.len() == 2 {
-            return Err("killed".into());
-        }
-        Ok(())
-    };
-    cache.follow(store, watcher, save).unwrap_err();
-    saves.pop().unwrap()
-}
-
 #[test]
 fn copy_is_saved_before_a_commit_in_doubt() {
     let directory = tempfile::tempdir().unwrap();
     let (store, fails) = failing_store(&directory);
-    let (mut cache, watcher) = Cache::start(&store, keys()).unwrap();
-    fails.store(true, Ordering::Relaxed);
-    store.write(&[("app/a", Some("2"))]).unwrap_err();
-    store.close().unwrap();
-
     let mut saved = Vec::new();
-    let save = |_: &Rows, bookmark: Bookmark| {
+    let read = || store.read(&keys());
+    let followed = follow_node::run(&store.hub, read, None, |_, bookmark| {
         saved.push(bookmark.revision);
-        Ok(())
-    };
-    cache.follow(&store, watcher, save).unwrap_err();
+        fails.store(true, Ordering::Relaxed);
+        store.write(&[("app/a", Some("2"))]).unwrap_err();
+        store.close()
+    });
+    let end = followed.unwrap_err().downcast::<RecvError>().unwrap();
+    assert_eq!(*end, RecvError::Closed(EndReason::Unpublished));
     // The copy lacks revision 2, which a reopened store may have.
     assert_eq!(saved, [1]);
-}
-
-#[test]
-fn saved_copy_has_whole_transactions() {
-    let directory = tempfile::tempdir().unwrap();
-    let store = Store::open(&directory.path().join("store"), Builder::new()).unwrap();
-    let mut copy = Cache::start(&store, keys()).unwrap();
-    for round in 0..20 {
-        let [old, new] = [round, round + 1].map(|nth| format!("app/{nth}"));
-        let writes = [(&*old, None), (&new, Some("")), ("app/last", Some(&new))];
-        store.write(&writes).unwrap();
-        let (saved, bookmark) = save_one_item(&store, copy);
-        assert_eq!(saved, rows(&store.read(&keys()).unwrap().into_view()));
-        copy = Cache::resume(&store, keys(), saved, bookmark).unwrap();
-        assert_eq!(copy.1.start_revision(), round + 2);
-    }
-}
-
-#[test]
-fn copy_saved_after_a_lag_never_goes_back() {
-    let directory = tempfile::tempdir().unwrap();
-    let engine = Builder::new().history_events(1500).queue_capacity(1);
-    let mut store = Store::open(&directory.path().join("store"), engine).unwrap();
-    let memory = Database::builder().create_with_backend(InMemoryBackend::new());
-    store.database = memory.unwrap();
-    store.write(&[("app/a", Some("0"))]).unwrap();
-    let (mut cache, mut watcher) = Cache::start(&store, keys()).unwrap();
-    for value in 1..=200 {
-        let value = value.to_string();
-        store.write(&[("app/a", Some(&*value)); 10]).unwrap();
-    }
-    while cache.rows[&b"app/a"[..]] != "200" {
-        cache.handle(&store, watcher.recv()).unwrap();
-    }
-    // The lag has caused a read, and the watcher is still far behind it.
-    let (saved, bookmark) = save_one_item(&store, (cache, watcher));
-
-    let (mut cache, mut watcher) = Cache::resume(&store, keys(), saved, bookmark).unwrap();
-    for item in watcher.try_iter() {
-        cache.handle(&store, item).unwrap();
-        assert_eq!(cache.rows[&b"app/a"[..]], "200");
-    }
 }
 
 #[test]
@@ -331,19 +260,16 @@ fn saved_copy_survives_restarts_and_restores() {
     drop(open());
     std::fs::copy(&path, &backup).unwrap();
     let store = open();
-    let copy = Cache::start(&store, keys()).unwrap();
-    store.write(&[("app/a", Some("1"))]).unwrap();
-    let (mut saved, bookmark) = save_one_item(&store, copy);
+    let write = || _ = store.write(&[("app/a", Some("1"))]).unwrap();
+    let (_, bookmark) = follow_beside(&store, None, write);
     drop(store);
 
-    // This row shows whether the copy was resumed or read again.
-    saved.insert("app/saved".into(), "".into());
-    let resume = |store| Cache::resume(store, keys(), saved.clone(), bookmark).unwrap();
-    let restarted = open();
-    assert_eq!(resume(&restarted).0.rows, saved);
+    // These empty rows show whether the copy was resumed or read again.
+    let saved = Some((View::default(), bookmark));
+    assert!(follow_beside(&open(), saved.clone(), || {}).0.is_empty());
 
     let restored = Store::open(&backup, Builder::new()).unwrap();
     restored.write(&[("app/b", Some("1"))]).unwrap();
-    let expected = Rows::from([("app/b".into(), "1".into())]);
-    assert_eq!(resume(&restored).0.rows, expected);
+    let (copy, _) = follow_beside(&restored, saved, || {});
+    assert_eq!(rows(&copy), [("app/b".into(), "1".into())]);
 }

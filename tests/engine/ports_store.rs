@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn cache_survives_falling_out_of_the_history() {
+    fn read_covers_the_lag_before_it() {
         let (store, hub) = open();
         let watcher = hub.watch(Selector::all()).unwrap();
         let mut locked = store.lock().unwrap();
@@ -62,7 +62,32 @@ mod tests {
         locked.publisher.close(HANG).unwrap();
         drop(locked);
         let cache = keep_cache(watcher, &store).unwrap();
-        assert_eq!(hub.stats().lagged, 1);
+        assert_eq!(hub.stats().lagged, 0);
         assert!(cache == store.lock().unwrap().ports);
+    }
+
+    #[test]
+    fn cache_survives_a_steady_writer_and_a_last_lag() {
+        let (publisher, hub) = Builder::new()
+            .history_events(8)
+            .queue_capacity(2)
+            .spawn()
+            .unwrap();
+        let ports = Ports::new();
+        let store = Mutex::new(Store { ports, publisher });
+        let watcher = hub.watch(Selector::all()).unwrap();
+        thread::scope(|scope| {
+            let consumer = scope.spawn(|| keep_cache(watcher, &store));
+            for port in 0..20_000 {
+                let name = (port % 1000).to_string();
+                store.lock().unwrap().set(&name, port).unwrap();
+            }
+            let mut locked = store.lock().unwrap();
+            locked.ports.remove("7");
+            locked.publisher.lost(20_001).unwrap();
+            locked.publisher.close(HANG).unwrap();
+            drop(locked);
+            assert!(consumer.join().unwrap().unwrap() == store.lock().unwrap().ports);
+        });
     }
 }

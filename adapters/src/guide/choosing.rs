@@ -7,7 +7,7 @@
 //! [keep-a-copy]: crate::guide::library#keep-a-copy
 //! [long-polls]: https://github.com/kvwatch/kvwatch/blob/main/docs/library/long-polls.md
 //! [mirror-in-a-task]: https://github.com/kvwatch/kvwatch/blob/main/docs/library/long-polls.md#read-from-a-mirror
-//! [receiving]: crate::guide::errors#receiving
 //! [replay-example]: https://github.com/kvwatch/kvwatch/blob/main/examples/replay.rs
 //! [typed-example]: https://github.com/kvwatch/kvwatch/blob/main/examples/typed.rs
-#![doc = include_str!("choosing.md")]
+// `kvwatch-tests` runs the program, which needs another crate.
+#![cfg_attr(not(doctest), doc = include_str!("choosing.md"))]

@@ -1,15 +1,13 @@
-//! A store with watches, and three copies of it: `cargo run -p kvwatch-examples --example own_store -- FILE`.
+//! A store with watches, and a mirror of it: `cargo run -p kvwatch-examples --example own_store -- FILE`.
 //! `docs/library/revisions.md` explains each part.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use kvwatch::mirror::{Snapshot, SnapshotRequest};
-use kvwatch::{Backoff, Bookmark, Builder, Bytes, Draft, Event, Hub, Lineage, Mirror, Publisher};
-use kvwatch::{RecvError, Revision, Selector, WatchError, WatchOptions, Watcher};
+use kvwatch::{Backoff, Builder, Draft, Hub, Lineage, Mirror, Publisher, Revision, Selector};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
@@ -103,115 +101,6 @@ impl Store {
     }
 }
 
-pub(crate) type Rows = BTreeMap<Bytes, Bytes>;
-
-pub(crate) struct Cache {
-    keys: Selector,
-    pub(crate) rows: Rows,
-    /// The rows already contain every event up to this revision, such as that of their read.
-    read_at: Revision,
-}
-
-impl Cache {
-    pub(crate) fn start(store: &Store, keys: Selector) -> Result<(Self, Watcher)> {
-        // Watch first, or a commit could fall between the read and the watch.
-        let watcher = store.hub.watch(keys.clone())?;
-        Ok((Self::read(store, keys)?, watcher))
-    }
-
-    fn read(store: &Store, keys: Selector) -> Result<Self> {
-        let view = store.read(&keys)?.into_view();
-        let rows = view.iter().map(|(key, value)| (key.clone(), value.clone()));
-        Ok(Self {
-            keys,
-            rows: rows.collect(),
-            read_at: view.revision(),
-        })
-    }
-
-    fn apply(&mut self, event: &Event) {
-        if event.revision() <= self.read_at {
-            return;
-        }
-        match event.value_bytes() {
-            Some(value) => self.rows.insert(event.key_bytes(), value),
-            None => self.rows.remove(&event.key_bytes()),
-        };
-    }
-}
-
-impl Cache {
-    /// Takes one item of the watcher.
-    pub(crate) fn handle(
-        &mut self,
-        store: &Store,
-        item: std::result::Result<Event, RecvError>,
-    ) -> Result<()> {
-        match item {
-            Ok(event) => self.apply(&event),
-            Err(RecvError::Lagged(_)) => *self = Self::read(store, self.keys.clone())?,
-            Err(failed @ RecvError::Closed(_)) => return Err(failed.into()),
-        }
-        Ok(())
-    }
-}
-
-impl Cache {
-    /// Follows the store until it closes. `save` stores the rows and their bookmark atomically.
-    pub(crate) fn follow(
-        &mut self,
-        store: &Store,
-        mut watcher: Watcher,
-        mut save: impl FnMut(&Rows, Bookmark) -> Result<()>,
-    ) -> Result<()> {
-        loop {
-            // A read may be newer than the watcher. Save the read's revision, or a restart applies older events over newer rows.
-            let mut bookmark = watcher.bookmark();
-            bookmark.revision = self.read_at;
-            save(&self.rows, bookmark)?;
-            match watcher.recv_batch() {
-                Ok(batch) => {
-                    for event in batch.iter() {
-                        self.apply(&event.to_event());
-                    }
-                    self.read_at = self.read_at.max(watcher.bookmark().revision);
-                }
-                Err(RecvError::Closed(reason)) if reason.is_normal() => return Ok(()),
-                Err(error) => self.handle(store, Err(error))?,
-            }
-        }
-    }
-
-    /// Continues a saved copy, or reads the store again if the engine refuses its bookmark.
-    pub(crate) fn resume(
-        store: &Store,
-        keys: Selector,
-        rows: Rows,
-        bookmark: Bookmark,
-    ) -> Result<(Self, Watcher)> {
-        let options = WatchOptions::new().after(bookmark);
-        match store.hub.watch_with(keys.clone(), options) {
-            Ok(watcher) => {
-                let read_at = bookmark.revision;
-                Ok((
-                    Self {
-                        keys,
-                        rows,
-                        read_at,
-                    },
-                    watcher,
-                ))
-            }
-            Err(
-                WatchError::Compacted { .. }
-                | WatchError::OtherEpoch { .. }
-                | WatchError::RolledBack { .. },
-            ) => Self::start(store, keys),
-            Err(error) => Err(error.into()),
-        }
-    }
-}
-
 pub(crate) fn mirror(store: Arc<Store>, keys: Selector) -> Result<(Mirror, JoinHandle<()>)> {
     let hub = store.hub.clone();
     let read = move |request: SnapshotRequest| store.read(request.selector());
@@ -235,7 +124,7 @@ impl Store {
             None => Lineage::default(),
         };
 
-        let (publisher, hub) = engine.start_revision(last).continues(lineage).spawn()?;
+        let (publisher, hub) = engine.last_commit(last).continues(lineage).spawn()?;
         let lineage = hub.lineage().to_string();
         transaction.open_table(LINEAGE)?.insert((), &*lineage)?;
         transaction.commit()?;
@@ -261,9 +150,6 @@ fn main() -> Result<()> {
     let path = std::env::args_os().nth(1).ok_or("name the store's file")?;
     let store = Arc::new(Store::open(path.as_ref(), Builder::new())?);
     let (mirror, mirror_thread) = mirror(store.clone(), Selector::prefix("app/"))?;
-    let (mut cache, mut watcher) = Cache::start(&store, Selector::prefix("app/"))?;
-    let saved = cache.rows.clone();
-    let (mut copy, resumed) = Cache::resume(&store, cache.keys.clone(), saved, watcher.bookmark())?;
 
     store.write(&[("app/port", Some("80")), ("web/port", Some("443"))])?;
     let revision = store.write(&[("app/missing", None)])?; // This commit changes nothing.
@@ -271,12 +157,6 @@ fn main() -> Result<()> {
     println!("the mirror has {} key at revision {revision}", view.len());
 
     store.close()?;
-    for item in watcher.iter() {
-        cache.handle(&store, item)?;
-    }
-    println!("the cache has {:?}", cache.rows);
-    copy.follow(&store, resumed, |_rows, _bookmark| Ok(()))?; // A real consumer writes a file.
-    println!("the resumed copy has {:?}", copy.rows);
     mirror_thread.join().expect("the mirror does not panic");
     Ok(())
 }

@@ -21,7 +21,7 @@ struct Watches {
 impl Watches {
     /// With a cluster ID, bookmarks are valid on every node. Pass `None` if you call `expired`.
     fn start(cluster_id: Option<u64>, last_applied: Revision) -> Result<(Self, Hub)> {
-        let mut builder = Builder::new().start_revision(last_applied);
+        let mut builder = Builder::new().last_commit(last_applied);
         if let Some(id) = cluster_id {
             builder = builder.epoch(id);
         }

@@ -9,7 +9,7 @@ struct Store {
 impl Store {
     async fn open(database: Database) -> Result<(Self, Hub), Error> {
         let (timeline, last) = timeout(TIMEOUT, database.clone().position()).await??;
-        let (publisher, hub) = Builder::new().start_revision(last).spawn()?;
+        let (publisher, hub) = Builder::new().last_commit(last).spawn()?;
         let reader = database.clone();
         let read_revision = move || {
             let position = reader.clone().position();

@@ -6,14 +6,5 @@ where
     let mut identity = Identity::default();
     identity.cluster_id = mirror.hub().epoch();
     identity.member_id = node_id;
-    let hub = mirror.hub();
-    let barrier = move || {
-        let hub = hub.clone();
-        let index = read_index();
-        async move {
-            hub.wait_for_async(index.await?).await?;
-            Ok(())
-        }
-    };
-    Etcd::for_mirror(mirror).identity(identity).read_barrier(Duration::from_secs(2), barrier).build()
+    Etcd::for_mirror(mirror).identity(identity).read_barrier(Duration::from_secs(2), read_index).build()
 }

@@ -15,18 +15,18 @@ impl Store {
         Ok(self.publisher.publish(Change::put(name.to_owned(), port.to_string()))?)
     }
 
-    fn read(&self) -> (Ports, Revision) {
-        (self.ports.clone(), self.publisher.revision())
+    fn read(&self, watcher: &mut Watcher) -> Ports {
+        watcher.skip_to(self.publisher.revision()); // This read has every change up to here.
+        self.ports.clone()
     }
 }
 
 /// Keeps a cache current until the publisher closes.
 fn keep_cache(mut watcher: Watcher, store: &Mutex<Store>) -> Result<Ports> {
     // The watcher already exists, so no change can fall between this read and the first event.
-    let (mut cache, mut read_at) = store.lock().unwrap().read();
-    for item in watcher.iter() {
+    let mut cache = store.lock().unwrap().read(&mut watcher);
+    while let Some(item) = watcher.iter().next() {
         match item {
-            Ok(event) if event.revision() <= read_at => {} // The last read has this change.
             Ok(event) => {
                 let name = str::from_utf8(event.key())?;
                 match event.value() {
@@ -34,7 +34,7 @@ fn keep_cache(mut watcher: Watcher, store: &Mutex<Store>) -> Result<Ports> {
                     None => cache.remove(name), // The store has published `Change::delete`.
                 };
             }
-            Err(RecvError::Lagged(_)) => (cache, read_at) = store.lock().unwrap().read(),
+            Err(RecvError::Lagged(_)) => cache = store.lock().unwrap().read(&mut watcher),
             Err(failure) => return Err(failure.into()),
         }
     }
