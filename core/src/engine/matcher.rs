@@ -8,7 +8,10 @@
 //!   parts        a: 0 2      b: 1      c: 3
 //!   watchers     all watchers of a share its list; those of any(a, c) share the merged list 0 2 3
 //! ```
+//!
+//! Watchers with a union or a filter form [groups](Group), so that each distinct list is merged and filtered only once.
 
+use std::mem;
 use std::ops::Range;
 
 use crate::change::EventKind;
@@ -36,16 +39,33 @@ pub(crate) struct Matcher {
 
 #[derive(Debug, Default)]
 struct MatchingParts {
-    /// By the first slot of a part: 1 + its index in `lists`, or 0.
+    /// By the first slot of a part: 1 + its index in `lists`, or 0. The hand-out reuses these marks for watchers.
     marks: Vec<u32>,
-    /// The first slot of each part, and its records.
-    lists: Vec<(Slot, MatchesBuilder)>,
+    /// The first slot of each part, its records, and whether they include each kind of change.
+    lists: Vec<(Slot, MatchesBuilder, [bool; 2])>,
     /// The watchers that get a list as it is, each with its index in `lists`.
     plain: Vec<(Slot, u32)>,
     /// The watchers with a union or a filter, once for each of their parts that matches.
-    mixed: Vec<(Slot, u32)>,
+    mixed: Vec<(Slot, u32, Filter)>,
+    groups: Vec<Group>,
+    /// The records of one group.
+    merged: Vec<u32>,
     /// The result: each watcher once, with its records.
     matched: Vec<(Slot, Matches)>,
+}
+
+/// The watchers with the same filter and the same lists: those of the group `parent`, and `list`.
+///
+/// The groups form one tree per filter. A watcher starts at the root, and moves to a child for each of its lists.
+#[derive(Clone, Copy, Debug, Default)]
+struct Group {
+    parent: u32,
+    /// `None` for a root.
+    list: Option<u32>,
+    /// The newest child. A list's watchers with one filter follow each other in `mixed`, so none needs an older child.
+    child: u32,
+    /// 1 + the slot of the first watcher, or 0. That watcher's mark leads to the next watcher in the same way.
+    watchers: u32,
 }
 
 impl Matcher {
@@ -120,73 +140,115 @@ impl MatchingParts {
             return;
         }
         let mark = &mut self.marks[slots[0] as usize];
-        if *mark > 0 {
-            return self.lists[*mark as usize - 1].1.add(span);
+        let is_new = *mark == 0;
+        if is_new {
+            let mut kinds = [is_private; 2];
+            kinds[kind as usize] = true;
+            self.lists
+                .push((slots[0], MatchesBuilder::new(span), kinds));
+            *mark = self.lists.len() as u32;
+        } else {
+            let (_, records, kinds) = &mut self.lists[*mark as usize - 1];
+            records.add(span);
+            if mem::replace(&mut kinds[kind as usize], true) {
+                return;
+            }
         }
-        let list = self.lists.len() as u32;
-        *mark = list + 1;
-        self.lists.push((slots[0], MatchesBuilder::new(span)));
+        // A watcher joins the list at the first record that passes its filter.
+        let list = *mark - 1;
         for &slot in slots {
             let (watcher, filter) = registry.watcher_of(slot);
+            if !filter.passes(kind) || (filter == Filter::All && !is_new) {
+                continue;
+            }
             if !registry.is_in_union(slot) && (is_private || filter == Filter::All) {
                 self.plain.push((watcher, list));
             } else {
-                self.mixed.push((watcher, list));
+                self.mixed.push((watcher, list, filter));
             }
         }
     }
 
     /// Adds each watcher with its records to `matched`, and forgets the parts.
     fn hand_out(&mut self, registry: &Registry, records: &Records) {
+        for (slot, ..) in &self.lists {
+            self.marks[*slot as usize] = 0;
+        }
         for (watcher, list) in self.plain.drain(..) {
             let matches = self.lists[list as usize].1.share();
             self.matched.push((watcher, matches));
         }
         if !self.mixed.is_empty() {
-            self.hand_out_mixed(registry, records);
+            self.form_groups();
+            self.hand_out_groups(registry, records);
         }
-        for (slot, _) in self.lists.drain(..) {
-            self.marks[slot as usize] = 0;
-        }
+        self.lists.clear();
         if records.len() > LARGE_EVENTS {
             self.shrink_to(SEGMENT_EVENTS);
         }
     }
 
-    /// Merges the lists of unions and applies filters, once for all watchers with the same filter and matching parts.
-    fn hand_out_mixed(&mut self, registry: &Registry, records: &Records) {
-        self.mixed.sort_unstable();
-        let all_lists = Vec::from_iter(self.mixed.iter().map(|(_, list)| *list));
-        let mut left = &all_lists[..];
-        let mut watchers = Vec::new();
-        for own in self.mixed.chunk_by(|one, next| one.0 == next.0) {
-            let (lists, rest) = left.split_at(own.len());
-            left = rest;
-            let (watcher, filter) = registry.watcher_of(own[0].0);
-            watchers.push((lists, filter, watcher));
-        }
-        self.mixed.clear();
-        watchers.sort_unstable_by_key(|&(lists, filter, slot)| (lists, filter as u8, slot));
-        let mut indexes = Vec::new();
-        for equal in watchers.chunk_by(|one, next| one.0 == next.0 && one.1 == next.1) {
-            let (lists, filter, _) = equal[0];
-            indexes.clear();
-            for &list in lists {
-                self.lists[list as usize].1.append_to(&mut indexes);
+    /// Moves the watchers from `mixed` into `groups`.
+    fn form_groups(&mut self) {
+        let (marks, groups) = (&mut self.marks[..], &mut self.groups);
+        // The root of a filter is at 1 + its number, so that a mark of 0 is no group.
+        groups.resize(4, Group::default());
+        // The way back to the root then has the earliest list first, which leaves little to sort.
+        self.mixed.reverse();
+        self.mixed.retain(|&(watcher, list, filter)| {
+            let mark = &mut marks[watcher as usize];
+            let is_first = *mark == 0;
+            let parent = if is_first { 1 + filter as u32 } else { *mark };
+            *mark = groups[parent as usize].child;
+            if groups[*mark as usize].list != Some(list) {
+                *mark = groups.len() as u32;
+                groups[parent as usize].child = *mark;
+                groups.push(Group {
+                    parent,
+                    list: Some(list),
+                    ..Group::default()
+                });
             }
-            indexes.retain(|&index| filter.passes(records[index as usize].kind()));
-            indexes.sort();
-            if let Some(matches) = Matches::from_sorted(&indexes) {
-                let shared = equal.iter().map(|&(_, _, slot)| (slot, matches.clone()));
-                self.matched.extend(shared);
+            is_first
+        });
+        for (watcher, ..) in self.mixed.drain(..) {
+            let mark = &mut marks[watcher as usize];
+            *mark = mem::replace(&mut groups[*mark as usize].watchers, 1 + watcher);
+        }
+    }
+
+    /// Merges and filters the lists of each group, and clears the marks of its watchers.
+    fn hand_out_groups(&mut self, registry: &Registry, records: &Records) {
+        for group in self.groups.iter().filter(|group| group.watchers > 0) {
+            let (_, filter) = registry.watcher_of(group.watchers - 1);
+            self.merged.clear();
+            let mut ancestor = group;
+            while let Some(list) = ancestor.list {
+                self.lists[list as usize].1.append_to(&mut self.merged);
+                ancestor = &self.groups[ancestor.parent as usize];
+            }
+            if filter != Filter::All {
+                self.merged
+                    .retain(|&index| filter.passes(records[index as usize].kind()));
+            }
+            self.merged.sort();
+            let matches =
+                Matches::from_sorted(&self.merged).expect("a record has passed the filter");
+            let mut next = group.watchers;
+            while let Some(watcher) = next.checked_sub(1) {
+                self.matched.push((watcher, matches.clone()));
+                next = mem::take(&mut self.marks[watcher as usize]);
             }
         }
+        self.groups.clear();
     }
 
     fn shrink_to(&mut self, capacity: usize) {
         self.lists.shrink_to(capacity);
         self.plain.shrink_to(capacity);
         self.mixed.shrink_to(capacity);
+        self.groups.shrink_to(capacity);
+        self.merged.shrink_to(capacity);
         self.matched.shrink_to(capacity);
     }
 }
