@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use kvwatch::EndReason::{ShutDown, Unpublished};
 use kvwatch::errors::CommitError;
 use kvwatch::mirror::{Snapshot, SnapshotRequest, Step};
-use kvwatch::{Builder, Change, Mirror, PublishErrorKind, Publisher, Selector};
+use kvwatch::{Builder, Change, Mirror, PublishErrorKind, Publisher, Selector, WatchOptions};
 use kvwatch_tests::Received::{End, Event, Lag};
 use kvwatch_tests::{HANG, inline_engine, put, received};
 
@@ -75,6 +75,31 @@ fn failed_commit_spares_other_keys() {
             assert_eq!(received(&mut other), [Event(2)]);
         }
     }
+}
+
+#[test]
+fn resumable_after_retries_of_a_large_commit() {
+    let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new());
+    publisher.commit([put("k")], succeed).unwrap();
+    // Together, the failures have more keys than the history has events.
+    for _ in 0..7 {
+        let rows = (0..10_000).map(|row| put(&format!("row/{row}")));
+        publisher.commit(rows, || Err("locked")).unwrap_err();
+    }
+    let options = WatchOptions::new().start_revision(1);
+    let mut watcher = hub.watch_with("k", options).unwrap();
+    assert_eq!(received(&mut watcher), [Event(1)]);
+}
+
+#[test]
+fn history_counts_the_bytes_of_failed_keys() {
+    let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new().history_bytes(100_000));
+    for _ in 0..7 {
+        let rows = (0..1_000).map(|row| put(&format!("{row:040}")));
+        publisher.commit(rows, || Err("locked")).unwrap_err();
+    }
+    let options = WatchOptions::new().start_revision(6);
+    assert!(hub.watch_with("k", options).is_err());
 }
 
 #[test]

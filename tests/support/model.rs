@@ -5,7 +5,7 @@
 
 mod history;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::task::{Context, Poll, Waker};
 
 use kvwatch::{
@@ -339,9 +339,8 @@ impl Model {
             return self.compare();
         }
         self.last += 1;
-        // The history counts each key as one event, and a commit without keys too.
-        let keys = BTreeSet::from_iter(changes.iter().map(Change::key));
-        self.history.publish(&[(self.last, keys.len().max(1))]);
+        // The history counts a failed commit as one event.
+        self.history.publish(&[(self.last, 1)]);
         for watching in &mut self.watching {
             let is_concerned = watching.spec.watches_any(&changes);
             watching.catching_up |= is_concerned && watching.trace.start <= self.last;

@@ -132,8 +132,8 @@ impl Gap {
             return (0, 0);
         };
         let parts = lost.as_parts();
-        let bytes = parts.iter().map(|part| part.start().len()).sum();
-        // A failed commit without changes has no keys, but its entry takes memory too.
-        (parts.len().max(1), bytes)
+        let key_bytes: usize = parts.iter().map(|part| part.start().len()).sum();
+        // One event for all keys, or a few retries of a large commit would evict the whole history.
+        (1, size_of_val(parts) + key_bytes)
     }
 }

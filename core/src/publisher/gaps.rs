@@ -201,6 +201,10 @@ impl Publisher {
         let closed = pipeline.ingress.send_repaired(gap, &mut self.chunk.records);
         self.take_room(closed);
         self.after_gap(last, events, 1);
+        if events == 0 {
+            // A gap visits every watcher, which would stall a failed commit. No events can pile up meanwhile.
+            return self.engine.scheduler.wake_dispatcher();
+        }
         self.schedule(true, events, true, WaitPolicy::Block);
     }
 
