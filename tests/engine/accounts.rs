@@ -8,8 +8,8 @@ use std::task::{Context, Wake, Waker};
 
 use bytes::Bytes;
 use kvwatch::{
-    Builder, Change, Hub, PrevValue, Publisher, RecvError, Revision, Selector, WatchError,
-    WatchOptions,
+    Builder, Change, Hub, Overflow, PrevValue, Publisher, RecvError, Revision, Selector,
+    WatchError, WatchOptions,
 };
 use kvwatch_tests::{HANG, Rng, dropped, in_time, inline_engine, put, ready_revisions};
 
@@ -61,6 +61,23 @@ fn isolated_queue_counts_the_bytes_of_copied_events_only() {
         // As many as fit with what the engine needs for each.
         assert!((8..10).contains(&watcher.len()), "{}", watcher.len());
         assert_eq!(ready_revisions(&mut watcher).len(), 20);
+    }
+}
+
+/// Without a history, a paused watcher has only its queue. The values of other keys must not fill it.
+#[test]
+fn isolated_queue_keeps_its_capacity_beside_unwatched_values() {
+    for overflow in [Overflow::CatchUp, Overflow::Cancel] {
+        let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new().history_events(0));
+        let options = WatchOptions::new().capacity(5_000).overflow(overflow);
+        let mut watcher = hub.watch_with("k", options).unwrap();
+        for _ in 0..5_000 {
+            let others = ["a", "b", "c"].map(|key| sized(key, 4_096));
+            let changes = others.into_iter().chain([put("k")]);
+            publisher.publish_transaction(changes).unwrap();
+        }
+        assert_eq!(watcher.len(), 5_000);
+        assert_eq!(ready_revisions(&mut watcher), Vec::from_iter(1..=5_000));
     }
 }
 

@@ -52,15 +52,6 @@ impl Copies {
         copy
     }
 
-    /// See [`Run::detach_if_sparse`].
-    pub(crate) fn detach_if_sparse(&mut self, run: Run, max_bytes: usize) -> Run {
-        if run.is_sparse(max_bytes) {
-            self.detach(run)
-        } else {
-            run
-        }
-    }
-
     /// Copies the run, unless its records are half of the segment or more. This lets many watchers share one large
     /// transaction.
     ///

@@ -7,7 +7,7 @@ use super::{Queue, QueueState};
 use crate::change::Revision;
 use crate::log::segment::{Copies, Run};
 
-/// Sparse runs share their segments until the queue holds `capacity_bytes / SHARED_FRACTION` bytes. If every event
+/// All runs share their segments until the queue holds `capacity_bytes / SHARED_FRACTION` bytes. If every event
 /// were copied out of its segment, a watcher that keeps up would spend most of its time on the copies.
 ///
 /// A full segment of long values is a little above a quarter of the default bytes, and must fit.
@@ -82,9 +82,7 @@ impl Queue {
         if state.would_keep(&run) {
             // The queue needs no copy, so every copy counts against the budget that all queues share.
             copies.detach_unless_dense(run, 0)
-        } else if state.bytes + run.bytes() <= self.capacity_bytes {
-            copies.detach_if_sparse(run, self.capacity_bytes)
-        } else if state.runs.is_empty() {
+        } else if state.runs.is_empty() || state.bytes + run.bytes() <= self.capacity_bytes {
             // An empty queue accepts one revision of any size, so the run may far exceed `capacity_bytes`.
             copies.detach_unless_dense(run, self.capacity_bytes)
         } else {
