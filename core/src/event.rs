@@ -16,7 +16,6 @@ use bytes::Bytes;
 use crate::bookmark::Bookmark;
 use crate::change::{Change, EventKind, PrevValue, Revision};
 use crate::log::records::{Record, Records};
-use crate::log::segment::Run;
 
 /// A change with its revision, as received from a watcher.
 ///
@@ -99,34 +98,12 @@ pub struct EventRef<'a> {
 }
 
 impl Event {
-    fn new(records: Arc<Records>, index: usize, with_prev: bool) -> Self {
+    /// The event at this index of a segment's records, which may be behind a [proxy](Records::proxy).
+    #[inline]
+    pub(crate) fn new(records: Arc<Records>, index: usize, with_prev: bool) -> Self {
         debug_assert!(index < records.resolve().len());
         let position = Position::new(index as u32, with_prev);
         Self { records, position }
-    }
-
-    /// The nth event of a run.
-    pub(crate) fn of_run(run: &Run, nth: usize, with_prev: bool) -> Self {
-        let index = run.position(nth);
-        Self::new(Arc::clone(run.records()), index, with_prev)
-    }
-
-    /// Like [`of_run`](Self::of_run), but counts in a [proxy](Records::proxy) of the run's records.
-    pub(crate) fn through_proxy(
-        proxy: &Arc<Records>,
-        run: &Run,
-        nth: usize,
-        with_prev: bool,
-    ) -> Self {
-        debug_assert!(Arc::ptr_eq(proxy.resolve(), run.records()));
-        Self::new(Arc::clone(proxy), run.position(nth), with_prev)
-    }
-
-    /// The last event of a run, without changing a reference count.
-    #[inline]
-    pub(crate) fn last_of_run(run: Run, with_prev: bool) -> Self {
-        let index = run.position(run.len() - 1);
-        Self::new(run.into_records(), index, with_prev)
     }
 
     /// Borrows this event.

@@ -394,11 +394,10 @@ impl Watcher {
     /// ```
     #[inline]
     pub fn poll_recv(&mut self, cx: &mut Context<'_>) -> Poll<Result<Event, RecvError>> {
-        match self.poll_fill(cx, None) {
-            Poll::Ready(Ok(())) => Poll::Ready(Ok(self.pop())),
-            Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
-            Poll::Pending => Poll::Pending,
+        if self.ready.is_empty() {
+            std::task::ready!(self.poll_fill(cx, None))?;
         }
+        Poll::Ready(Ok(self.pop()))
     }
 
     /// Polls for all available events: see [`recv_batch`](Self::recv_batch) and

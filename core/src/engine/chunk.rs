@@ -85,7 +85,7 @@ impl Chunk {
     }
 
     /// Empties the chunk and keeps its memory for reuse, unless the allocation is large.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn clear(&mut self) {
         let entries = self.entries.capacity().max(self.records.capacity());
         if entries > SEGMENT_EVENTS || self.records.total_bytes() > STEP_BYTES {

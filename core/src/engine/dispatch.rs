@@ -138,23 +138,24 @@ impl Pipeline {
         {
             let queue = registry.queue(watcher);
             let enqueued = queue.enqueue(Run::new(segment, matches), &mut copies);
-            if enqueued.was_behind {
-                state.stragglers.add(&registry, watcher);
-            }
-            queued += enqueued.queued;
-            if enqueued.waiter.is_some() {
-                last_woken = Some(watcher);
-            } else if enqueued.queued > 0 && (last_served.is_none() || enqueued.was_empty) {
-                last_served = Some(watcher);
-            }
             if enqueued.waiter.is_some() {
                 deferred.wakes.push(enqueued.waiter);
-            } else if queue.overflow == Overflow::Cancel
-                && let Some(backup_wakes) = &mut deferred.backup_wakes
-            {
-                // Another thread may have taken this watcher's waker, and lost its core before the wake.
-                backup_wakes.push(queue.take_backup_waker());
+                last_woken = Some(watcher);
+            } else {
+                if enqueued.queued > 0 && (last_served.is_none() || enqueued.was_empty) {
+                    last_served = Some(watcher);
+                }
+                if enqueued.was_behind {
+                    state.stragglers.add(&registry, watcher);
+                }
+                if queue.overflow == Overflow::Cancel
+                    && let Some(backup_wakes) = &mut deferred.backup_wakes
+                {
+                    // Another thread may have taken this watcher's waker, and lost its core before the wake.
+                    backup_wakes.push(queue.take_backup_waker());
+                }
             }
+            queued += enqueued.queued;
             if let Some(revision) = enqueued.overflowed {
                 if enqueued.is_cancelled {
                     let trace = TraceEvent::Cancelled(queue.id, revision);

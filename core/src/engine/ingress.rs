@@ -123,6 +123,7 @@ impl Ingress {
     ///
     /// The publisher must have reserved capacity. `write` must not run user code: the publisher drops the store's
     /// changes later.
+    #[inline(always)]
     pub(crate) fn send(
         &self,
         events: usize,
@@ -228,8 +229,8 @@ impl Ingress {
     /// are copied.
     #[inline]
     pub(crate) fn receive_few(&self, buffer: &mut Records, epoch: u64) -> Option<Sealed> {
-        // Taking the lock would stall the publisher for nothing.
-        if self.has_batch() {
+        // A closed batch waits, so taking the lock would stall the publisher for nothing. Its bytes are the cheapest sign.
+        if self.sent_bytes.load(Relaxed) != self.received_bytes.load(Relaxed) {
             return None;
         }
         let mut open = self.open_batch.lock();

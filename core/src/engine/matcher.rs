@@ -41,8 +41,8 @@ pub(crate) struct Matcher {
 struct MatchingParts {
     /// By the first slot of a part: 1 + its index in `lists`, or 0. The hand-out reuses these marks for watchers.
     marks: Vec<u32>,
-    /// The first slot of each part, its records, and whether they include each kind of change.
-    lists: Vec<(Slot, MatchesBuilder, [bool; 2])>,
+    /// The first slot of each part, its records, and their kind of change while they have only one.
+    lists: Vec<(Slot, MatchesBuilder, Option<EventKind>)>,
     /// The watchers that get a list as it is, each with its index in `lists`.
     plain: Vec<(Slot, u32)>,
     /// The watchers with a union or a filter, once for each of their parts that matches.
@@ -72,7 +72,7 @@ impl Matcher {
     /// Finds the watchers that want any of these records, each with its records.
     ///
     /// Watchers that share a list follow each other, so that their queues can [share a copy](crate::log::segment::Copies) too.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn find(
         &mut self,
         registry: &Registry,
@@ -142,15 +142,13 @@ impl MatchingParts {
         let mark = &mut self.marks[slots[0] as usize];
         let is_new = *mark == 0;
         if is_new {
-            let mut kinds = [is_private; 2];
-            kinds[kind as usize] = true;
-            self.lists
-                .push((slots[0], MatchesBuilder::new(span), kinds));
+            let records = MatchesBuilder::new(span);
+            self.lists.push((slots[0], records, Some(kind)));
             *mark = self.lists.len() as u32;
         } else {
-            let (_, records, kinds) = &mut self.lists[*mark as usize - 1];
+            let (_, records, only_kind) = &mut self.lists[*mark as usize - 1];
             records.add(span);
-            if mem::replace(&mut kinds[kind as usize], true) {
+            if only_kind.take_if(|only| *only != kind).is_none() {
                 return;
             }
         }
@@ -193,7 +191,7 @@ impl MatchingParts {
         let (marks, groups) = (&mut self.marks[..], &mut self.groups);
         // The root of a filter is at 1 + its number, so that a mark of 0 is no group.
         groups.resize(4, Group::default());
-        // The way back to the root then has the earliest list first, which leaves little to sort.
+        // In reverse, so that the way back to the root begins with the earliest list, and leaves little to sort.
         self.mixed.reverse();
         self.mixed.retain(|&(watcher, list, filter)| {
             let mark = &mut marks[watcher as usize];
@@ -211,6 +209,7 @@ impl MatchingParts {
             }
             is_first
         });
+        // Each watcher is left once, and its mark is its final group.
         for (watcher, ..) in self.mixed.drain(..) {
             let mark = &mut marks[watcher as usize];
             *mark = mem::replace(&mut groups[*mark as usize].watchers, 1 + watcher);
@@ -227,13 +226,10 @@ impl MatchingParts {
                 self.lists[list as usize].1.append_to(&mut self.merged);
                 ancestor = &self.groups[ancestor.parent as usize];
             }
-            if filter != Filter::All {
-                self.merged
-                    .retain(|&index| filter.passes(records[index as usize].kind()));
-            }
+            let passes = |index: &u32| filter.passes(records[*index as usize].kind());
+            self.merged.retain(passes);
             self.merged.sort();
-            let matches =
-                Matches::from_sorted(&self.merged).expect("a record has passed the filter");
+            let matches = Matches::from_sorted(&self.merged).expect("one record has passed");
             let mut next = group.watchers;
             while let Some(watcher) = next.checked_sub(1) {
                 self.matched.push((watcher, matches.clone()));

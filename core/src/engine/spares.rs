@@ -55,7 +55,8 @@ impl Spares {
     /// Moves a few records into the memory of a segment, and leaves `open` its own.
     #[inline]
     pub(crate) fn share_few(&self, open: &mut Records, epoch: u64) -> Arc<Records> {
-        let mut shared = self.small(open).unwrap_or_default();
+        let allocate = || Arc::new(Records::with_capacity(open.len(), open.copied_bytes()));
+        let mut shared = self.small(open).unwrap_or_else(allocate);
         let records = Arc::get_mut(&mut shared).expect("a spare is unshared");
         open.copy_out(records);
         records.find_spans();

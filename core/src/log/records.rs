@@ -143,6 +143,7 @@ fn trim<T>(vector: &mut Vec<T>) {
 
 impl Records {
     /// Allocates capacity for this many events and bytes.
+    #[inline]
     pub(crate) fn with_capacity(events: usize, bytes: usize) -> Self {
         Self {
             list: Vec::with_capacity(events),
@@ -310,16 +311,11 @@ impl Records {
             return;
         }
         let (bytes, shared) = (self.bytes.len() as u32, self.shared.0.len() as u32);
-        let moved = |slice: Slice| Slice {
-            start: slice.start
-                + if slice.length == SHARED {
-                    shared
-                } else {
-                    bytes
-                },
-            ..slice
+        let moved = move |Slice { start, length }| Slice {
+            start: start + if length == SHARED { shared } else { bytes },
+            length,
         };
-        let list = other.list.iter().map(|record| Record {
+        let list = other.list.iter().map(move |record| Record {
             revision: record.revision,
             key: moved(record.key),
             value: moved(record.value),
@@ -380,7 +376,7 @@ impl Records {
     }
 
     /// Copies all records into `empty`, and keeps this memory for later ones.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn copy_out(&mut self, empty: &mut Self) {
         empty.list.reserve_exact(self.list.len());
         empty.list.extend_from_slice(&self.list);

@@ -218,6 +218,7 @@ impl Run {
     }
 
     /// The index in the segment of the nth record.
+    #[inline]
     pub(crate) fn position(&self, nth: usize) -> usize {
         match &self.matches {
             Matches::Span { start, .. } => *start as usize + nth,

@@ -258,7 +258,7 @@ impl Publisher {
     }
 
     /// Sends the chunk under the store's own revisions. If it is refused, those revisions count as unpublished.
-    #[inline]
+    #[inline(always)]
     pub(super) fn send_entries(&mut self, wait: WaitPolicy) -> Result<Revision, PublishErrorKind> {
         self.sequencer.note_numbering(Numbering::Store);
         self.check_passed_over()

@@ -303,17 +303,6 @@ pub(crate) struct Enqueued {
     pub(crate) was_behind: bool,
 }
 
-impl Enqueued {
-    const NOTHING: Self = Self {
-        waiter: None,
-        queued: 0,
-        was_empty: false,
-        overflowed: None,
-        is_cancelled: false,
-        was_behind: false,
-    };
-}
-
 /// # Queueing and taking runs
 impl Queue {
     /// Creates a live queue at revision 0. [`start_at`](Self::start_at) sets the real start.
@@ -363,63 +352,69 @@ impl Queue {
     #[inline(always)]
     pub(crate) fn enqueue(&self, run: Run, copies: &mut Copies) -> Enqueued {
         let mut state = self.state.lock();
+        let (was_empty, was_behind) = (state.runs.is_empty(), state.reads_history());
+        let (events, bytes) = (run.len(), state.bytes + run.bytes());
         let is_due = state.is_open() && run.first() >= state.next;
-        if !is_due || !self.has_room_for(&run, &state) {
-            return self.enqueue_part(&mut state, run, copies);
+        let fits = state.events as usize + events <= self.capacity as usize;
+        // Most runs need no cut and no copy, and are charged for their segment.
+        let (queued, overflowed) =
+            if is_due && fits && self.may_share(bytes) && !run.is_worth_sharing() {
+                state.next = run.last() + 1;
+                state.events += events as u32;
+                state.bytes = bytes;
+                state.runs.push_back(run);
+                (events, None)
+            } else {
+                self.enqueue_part(&mut state, run, copies)
+            };
+        let has_news = queued > 0 || overflowed.is_some();
+        let waiter = if has_news { state.waiter.take() } else { None };
+        let is_cancelled = overflowed.is_some() && state.has_ended_early();
+        drop(state);
+        Enqueued {
+            waiter,
+            queued,
+            was_empty,
+            overflowed,
+            is_cancelled,
+            was_behind,
         }
-        let enqueued = Enqueued {
-            waiter: state.waiter.take(),
-            queued: run.len(),
-            was_empty: state.runs.is_empty(),
-            ..Enqueued::NOTHING
-        };
-        state.next = run.last() + 1;
-        self.push_run(&mut state, run, copies);
-        enqueued
     }
 
-    /// Queues the part of a run that the watcher still wants, as far as it fits.
+    /// Queues the part of a run that the watcher still wants, as far as it fits. Returns the number of queued events,
+    /// and the revision of an overflow.
     #[inline(never)]
-    fn enqueue_part(&self, state: &mut QueueState, mut run: Run, copies: &mut Copies) -> Enqueued {
+    fn enqueue_part(
+        &self,
+        state: &mut QueueState,
+        run: Run,
+        copies: &mut Copies,
+    ) -> (usize, Option<Revision>) {
         if !state.is_live() {
-            return Enqueued {
-                was_behind: state.reads_history(),
-                ..Enqueued::NOTHING
-            };
+            return (0, None);
         }
-        if state.is_draining() {
-            match run.up_to(state.last()) {
-                Some(due) => run = due,
-                None => return Enqueued::NOTHING,
-            }
-        }
+        let due = if state.is_draining() {
+            run.up_to(state.last())
+        } else {
+            Some(run)
+        };
+        // The whole run may be below `next`: the watcher starts later, or has read the run from the history.
+        let Some(run) = due.filter(|run| run.last() >= state.next) else {
+            return (0, None);
+        };
         let skip = run.count_before(state.next);
-        if skip == run.len() {
-            // The whole run is below `next`: the watcher starts later, or has read the run from the history.
-            return Enqueued::NOTHING;
-        }
-        let was_empty = state.runs.is_empty();
         let fits = self.count_fitting(&run, skip, state);
         let overflowed = (skip + fits < run.len()).then(|| run.revision(skip + fits));
         state.next = overflowed.unwrap_or(run.last() + 1);
         if let Some(run) = run.slice(skip..skip + fits) {
             self.push_run(state, run, copies);
         }
-        let is_cancelled =
-            overflowed.is_some() && self.overflow == Overflow::Cancel && !state.is_cancel_suspended;
-        if is_cancelled {
+        if overflowed.is_some() && self.overflow == Overflow::Cancel && !state.is_cancel_suspended {
             state.ending = Ending::Early(End::of(EndReason::Overflow));
         } else if overflowed.is_some() {
             state.mode = Mode::Behind;
         }
-        Enqueued {
-            waiter: state.waiter.take(),
-            queued: fits,
-            was_empty,
-            overflowed,
-            is_cancelled,
-            was_behind: false,
-        }
+        (fits, overflowed)
     }
 
     /// A second way to wake a task with [`Overflow::Cancel`], once a quarter of its queue is full.

@@ -114,6 +114,7 @@ impl Rows {
     }
 
     /// The first row of this hash for which `is_match` holds.
+    #[inline(always)]
     pub(crate) fn find(
         &self,
         hash: u32,

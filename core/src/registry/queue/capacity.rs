@@ -22,7 +22,6 @@ impl QueueState {
     ///
     /// Each watcher of a crowd may want slightly different records of that transaction. Their copies would multiply its
     /// memory, and a charge for the whole transaction would leave no capacity for later events.
-    #[inline(always)]
     fn would_keep(&self, run: &Run) -> bool {
         run.is_worth_sharing() && self.kept().is_none()
     }
@@ -48,13 +47,6 @@ impl QueueState {
 }
 
 impl Queue {
-    /// Whether the run fits together with its whole segment.
-    #[inline(always)]
-    pub(super) fn has_room_for(&self, run: &Run, state: &QueueState) -> bool {
-        state.events as usize + run.len() <= self.capacity as usize
-            && state.bytes + run.bytes() <= self.capacity_bytes
-    }
-
     /// Whether the watcher may keep segments of this many bytes in memory, even for a few of their records.
     #[inline(always)]
     pub(crate) fn may_share(&self, bytes: usize) -> bool {
@@ -62,7 +54,6 @@ impl Queue {
     }
 
     /// Queues a run that fits.
-    #[inline(always)]
     pub(super) fn push_run(&self, state: &mut QueueState, mut run: Run, copies: &mut Copies) {
         if !self.may_share(state.bytes + run.bytes()) {
             run = self.copy_if_worthwhile(state, run, copies);
@@ -77,7 +68,6 @@ impl Queue {
     }
 
     /// Copies the run out of its segment, if the segment would take too much of the queue's bytes.
-    #[inline(never)]
     fn copy_if_worthwhile(&self, state: &QueueState, run: Run, copies: &mut Copies) -> Run {
         if state.would_keep(&run) {
             // The queue needs no copy, so every copy counts against the budget that all queues share.
