@@ -1,8 +1,8 @@
 //! Publishes events for an instruction count under callgrind: see `benches/count-instructions`.
 //!
 //! The engine has its default configuration and no dispatcher thread, so that this thread
-//! publishes, dispatches and receives. [`publish_matched`] and [`publish_unmatched`] are the
-//! functions to count. Making the events and a warm-up that fills the history are outside of them.
+//! publishes, dispatches and receives. The script counts the function `publish_KIND`,
+//! such as [`publish_matched`]. Making the events and a warm-up that fills the history are outside of them.
 //!
 //! [`deliver`] is different: it runs on a runtime, and the script counts the whole process for two numbers of events.
 
@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvwatch::{Builder, Change, Publisher, Watcher};
+use kvwatch::{Builder, Change, Filter, Hub, Publisher, Selector, WatchOptions, Watcher};
 use tokio::sync::Notify;
 
 const WATCHED: &str = "key:000000000000";
@@ -27,6 +27,9 @@ const EVENTS: usize = 20 * 1024;
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The tasks that wait for each delivered event.
 const TASKS: usize = 100;
+/// The watchers with a union or a filter, and the transactions for them.
+const CROWD: usize = 1_000;
+const ROUNDS: usize = 20;
 /// The pause after each delivered event. It keeps the publisher within its pace, also under callgrind.
 const PAUSE: Duration = Duration::from_millis(3);
 
@@ -46,10 +49,26 @@ fn main() -> ExitCode {
             let measured = changes(UNWATCHED, EVENTS);
             publish_unmatched(&mut publisher, measured)
         }
+        Some("unions") => {
+            let teams = |user| Selector::any([1, 7, 49].map(|n| Selector::prefix(team(user / n))));
+            publish_unions(&mut publisher, &mut crowd(&hub, Filter::All, teams))
+        }
+        Some("filters") => {
+            let _watchers = crowd(&hub, Filter::Deletes, |_| Selector::prefix("team/"));
+            publish_filters(&mut publisher)
+        }
+        Some("failed") => {
+            // With a dispatcher's thread, which callgrind does not count.
+            let (mut publisher, hub) = Builder::new().spawn().expect("the defaults are valid");
+            let _watchers = crowd(&hub, Filter::All, |user| Selector::prefix(team(user)));
+            publish_failed(&mut publisher)
+        }
         Some("deliver-few") => deliver(100),
         Some("deliver-many") => deliver(400),
         _ => {
-            eprintln!("usage: instructions matched|unmatched|deliver-few|deliver-many");
+            eprintln!(
+                "usage: instructions matched|unmatched|unions|filters|failed|deliver-few|deliver-many"
+            );
             return ExitCode::FAILURE;
         }
     };
@@ -76,6 +95,48 @@ fn publish_matched(
 #[inline(never)]
 fn publish_unmatched(publisher: &mut Publisher, changes: Vec<Change>) -> usize {
     publish(publisher, changes)
+}
+
+#[inline(never)]
+fn publish_unions(publisher: &mut Publisher, watchers: &mut [Watcher]) -> usize {
+    publish_to_teams(publisher, watchers, 16)
+}
+
+#[inline(never)]
+fn publish_filters(publisher: &mut Publisher) -> usize {
+    publish_to_teams(publisher, &mut [], 2)
+}
+
+#[inline(never)]
+fn publish_failed(publisher: &mut Publisher) -> usize {
+    for change in changes(UNWATCHED, ROUNDS) {
+        let failed = publisher.commit([change], || Err("locked"));
+        failed.expect_err("the store refuses");
+    }
+    ROUNDS
+}
+
+fn team(number: usize) -> String {
+    format!("team/{}/", number % 60)
+}
+
+fn crowd(hub: &Hub, filter: Filter, selector: impl Fn(usize) -> Selector) -> Vec<Watcher> {
+    let watch = |user| hub.watch_with(selector(user), WatchOptions::new().filter(filter));
+    let watchers: Result<_, _> = (0..CROWD).map(watch).collect();
+    watchers.expect("the engine runs")
+}
+
+/// Publishes transactions with this many puts, and empties these watchers after each. Returns the number of events.
+fn publish_to_teams(publisher: &mut Publisher, watchers: &mut [Watcher], puts: usize) -> usize {
+    for round in 0..ROUNDS {
+        let changes = (0..puts).map(|nth| Change::put(team(round + 7 * nth), "v"));
+        let published = publisher.publish_transaction(changes);
+        published.expect("the engine runs");
+        for watcher in watchers.iter_mut() {
+            black_box(watcher.try_iter().count());
+        }
+    }
+    ROUNDS * puts
 }
 
 fn publish_and_receive(
