@@ -2,10 +2,15 @@ name: CI
 
 on:
   push:
-    # A tag runs this workflow through release.yml.
-    branches: ["**"]
+    # Other branches run as pull requests. A tag runs this workflow through release.yml.
+    branches: [main]
   pull_request:
   workflow_call:
+
+# A push cancels the run of the commit that it replaces. The workflow's name keeps a release apart from the runs of its branch.
+concurrency:
+  group: ci-${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: true
 
 permissions:
   contents: read
@@ -34,6 +39,13 @@ jobs:
           init-shell: none
       - run: git config --global --add safe.directory "$PWD"
       - run: rustup component add clippy rustfmt
+      - id: dependencies
+        run: echo "key=$(.ci/cache key)" >> "$GITHUB_OUTPUT"
+      # Keeps the archive that .ci/cache saves. Pull requests can read the archive of main.
+      - uses: actions/cache@v4
+        with:
+          path: ~/.cache/kvwatch-ci
+          key: dependencies-${{ steps.dependencies.outputs.key }}
       - run: .ci/run
 
   # The jobs that `make platforms` runs under Wine and qemu, on the real systems.
