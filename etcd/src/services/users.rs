@@ -68,14 +68,14 @@ impl Default for LoginSettings {
 pub(crate) struct Users {
     directories: Arc<Directories>,
     passwords: Passwords,
-    /// Logins with names that do not exist.
+    /// Limits the rate of failed logins under names that no user has.
     unknown: Arc<FailedLogins>,
     sessions: Sessions,
     signed: Option<Arc<dyn SignedTokens>>,
 }
 
 impl Users {
-    /// The users of a store, and others beside them. Of two with one name the last counts.
+    /// Combines the store's users with the `fixed` users that the program has set. If `fixed` has a name twice, the last entry wins.
     pub(super) fn new(store: Arc<impl Store>, fixed: Vec<User>, settings: LoginSettings) -> Self {
         let fixed = fixed.into_iter().map(Arc::new).collect();
         Self {
@@ -95,7 +95,7 @@ impl Users {
             return Err(RequestError::AuthNotEnabled.into());
         }
         let Some(proof) = self.prove(directory.account(&name), password).await? else {
-            // It may have megabytes, which no limit counts during the delay.
+            // A client can send a name of several megabytes. Free it now, because no memory limit counts it during the delay.
             drop(name);
             tokio::time::sleep_until(begin + FAILED_LOGIN_DELAY).await;
             return Err(RequestError::AuthFailed.into());
@@ -133,7 +133,7 @@ impl Users {
         )
     }
 
-    /// The user of a token. Extends the token.
+    /// Returns the user of a token. Each use renews a token that is not signed.
     pub(crate) fn caller(&self, token: &Token) -> Result<Caller, RequestError> {
         let directories = Arc::clone(&self.directories);
         let session = if directories.is_open() {
@@ -150,12 +150,12 @@ impl Users {
         })
     }
 
-    /// Checks the token of a keep-alive stream that opens.
+    /// Checks the token with which a client opens a keep-alive stream.
     pub(crate) fn log_in_stream(&self, token: Token) -> Result<StreamLogin, RequestError> {
         Ok(StreamLogin::new(&self.caller(&token)?, token))
     }
 
-    /// The user of the next request on such a stream. Extends the token.
+    /// Returns the user of the next request on a keep-alive stream, and renews the token like [`caller`](Self::caller).
     pub(crate) fn stream_caller(&self, login: &StreamLogin) -> Result<Caller, RequestError> {
         login.confirm(self.caller(&login.token)?)
     }
@@ -168,7 +168,8 @@ impl Users {
         let account = directory.account(&session.user);
         let is_valid = match &session.proof {
             Proof::Password(hash) => account.and_then(Account::hash) == Some(hash),
-            // Other changes leave it valid: each administrative request would end the token that has made it.
+            // Only a new password ends a signed token. If any change of users or roles did, an administrator would have
+            // to log in again after each request.
             Proof::Signature(revision) => {
                 *revision >= account.map_or(directory.revision, |account| account.secret_since)
             }
@@ -183,7 +184,7 @@ impl Users {
     fn begin_session(&self, token: &str) -> Result<Arc<Session>, RequestError> {
         let (user, proof, lifetime) = if let Some(user) = certificate::user_of(token) {
             if self.check_changeable(&user).is_err() {
-                // A user that the program set needs the password.
+                // A certificate cannot log in as a user that the program has set. Such a user must send the password.
                 return Err(RequestError::UserEmpty);
             }
             (user, Proof::Certificate, None)
@@ -235,7 +236,7 @@ impl Users {
         }
     }
 
-    /// Whether the program set users, and whether one of them may do everything.
+    /// Returns whether the program has set any users, and whether one of those users has all permissions.
     pub(super) fn fixed(&self) -> (bool, bool) {
         self.directories.fixed()
     }

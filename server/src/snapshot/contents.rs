@@ -1,4 +1,4 @@
-//! What etcd keeps in its buckets.
+//! The keys, leases and users in the buckets of etcd's database file.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,7 +22,7 @@ pub(crate) struct Change {
     pub(crate) revision: Revision,
     /// The position in its transaction.
     pub(crate) position: u32,
-    /// Only the key of one that was deleted. No key at all if the revision is there for its number.
+    /// For a delete, only `key` is set. An empty `key` changes nothing: such a row only records that the store has reached `revision`.
     pub(crate) kv: KeyValue,
     pub(crate) is_delete: bool,
 }
@@ -30,20 +30,20 @@ pub(crate) struct Change {
 /// Called with each name and its record.
 type VisitNames<'v> = dyn FnMut(&str, &[u8]) -> Result<(), AnyError> + 'v;
 
-/// A file of etcd.
+/// An open database file of etcd, such as a snapshot.
 pub(crate) struct Contents<'f> {
     reader: Reader<'f>,
     buckets: BTreeMap<Vec<u8>, Bucket>,
-    /// The revision up to which it is compacted.
+    /// The revision up to which the history is compacted.
     pub(crate) compacted: Revision,
-    /// Whether the compaction was over.
+    /// Whether etcd had finished that compaction. Otherwise, the file may still have versions that it would have removed.
     pub(crate) is_clean: bool,
-    /// The last entry of Raft that the file has.
+    /// The index of the last Raft entry that was applied to the file.
     pub(crate) applied: u64,
 }
 
 impl<'f> Contents<'f> {
-    /// Reads the start of a file with so many bytes.
+    /// Reads the list of buckets and the metadata from a file of `length` bytes.
     pub(crate) fn open(file: &'f dyn Source, length: u64) -> Result<Self, AnyError> {
         let reader = Reader::open(file, length)?;
         let buckets = reader.buckets()?;
@@ -74,12 +74,12 @@ impl<'f> Contents<'f> {
         Ok(contents)
     }
 
-    /// As [`Reader::has_foreign_tail`].
+    /// See [`Reader::has_foreign_tail`].
     pub(crate) fn has_foreign_tail(&self) -> io::Result<bool> {
         self.reader.has_foreign_tail()
     }
 
-    /// What the snapshot says about logins.
+    /// Reads whether the snapshot requires logins, and whether it has a root user.
     pub(crate) fn logins(&self) -> Result<Logins, AnyError> {
         let mut logins = Logins::default();
         self.system_records(&mut |name, record| {

@@ -11,11 +11,11 @@ use crate::config::{ServerOptions, url_hosts};
 use crate::error::AnyError;
 use crate::store::disk::{Folder, sync_name};
 
-/// Beside the files of the store.
+/// The subdirectory of the data directory that holds the certificate and its key.
 const FOLDER: &str = "auto-tls";
 
-/// Names the files of the certificate in the options, if they ask for one and have none. Makes it at the first
-/// start, for all names that the server then has.
+/// Sets `cert` and `key` in the options, if they have `--auto-tls` and no certificate. The first start creates the
+/// certificate, for the host names and addresses that the server has at that time.
 pub(crate) fn complete(options: &mut ServerOptions) -> Result<(), AnyError> {
     if !options.http.auto_tls || options.cert.is_some() {
         return Ok(());
@@ -52,15 +52,15 @@ fn make(names: BTreeSet<String>, data: &Path, cert: &Path, key: &Path) -> Result
         cert: made,
         signing_key,
     } = generate_simple_self_signed(names.into_iter().collect::<Vec<_>>())?;
-    // As the store creates it: for the server's own user alone.
+    // The store may not exist yet. Create its directory as the store would, so that only the server's user can read it.
     Folder::create(data)?;
     Folder::create(&data.join(FOLDER))?;
     write(key, &signing_key.serialize_pem())?;
-    // Last, because it tells that both are there.
+    // Write the certificate last: the next start takes its existence as proof that the key was written too.
     Ok(write(cert, &made.pem())?)
 }
 
-/// Replaces a file at once, with one that only the server's own user can read.
+/// Replaces a file atomically. Only the server's user can read the new file.
 fn write(path: &Path, text: &str) -> io::Result<()> {
     let mut file = NamedTempFile::new_in(path.with_file_name(""))?;
     file.write_all(text.as_bytes())?;
