@@ -67,6 +67,45 @@ class Tenants(Leaks):
         self.serve_rules(*BOARDS, "key cards=", "grant cards.board=boards.id and cards.tenant=boards.tenant")
         self.assertEqual(self.rows("cards", ANN), ["cards/1"])
 
+    def test_an_id_without_a_foreign_key_is_refused(self):
+        self.create_tenants(key="")
+        for lines, parent in [(BOARDS, "boards"), (["set seen=boards", "grant seen.owner=token.sub"], "seen")]:
+            rule = f"grant cards.board={parent}.id"
+            self.assertIn(f"`{rule} if across tenant`", self.refused(*lines, rule))
+            self.serve_as_meant(*lines, replacing=rule)
+            self.assertEqual(self.rows("cards", ANN), ["cards/1,1", "cards/1,2"])
+            self.server.terminate()
+            self.serve_rules(*lines, "key cards=", f"{rule} and cards.tenant={parent}.tenant")
+            self.assertEqual(self.rows("cards", ANN), ["cards/1"])
+            self.server.terminate()
+
+    def test_a_granted_id_needs_no_foreign_key_either(self):
+        self.create_tenants(key="")
+        mine, rule = ["grant cards.id=token.sub", "key boards="], "grant boards.id=cards.board"
+        self.serve_as_meant(*mine, replacing=rule)
+        self.assertEqual(self.rows("boards", "1"), ["boards/1,1", "boards/2,1"])
+        self.server.terminate()
+        self.serve_rules(*mine, f"{rule} and boards.tenant=cards.tenant")
+        self.assertEqual(self.rows("boards", "1"), ["boards/1,1"])
+
+    def test_other_keys_start_without_a_foreign_key(self):
+        self.commit("CREATE TABLE cards(id integer PRIMARY KEY, board integer)")
+        for nth, (key, column) in enumerate([("(id, at)", "id"), ("(at, id), UNIQUE(id)", "id"), ("(at, code)", "code"), ("(at, id)", "at")]):
+            self.commit(f"CREATE TABLE boards{nth}(at integer, id integer, code integer, owner integer, PRIMARY KEY{key})")
+            self.explain([f"grant boards{nth}.owner=token.sub", f"grant cards.board=boards{nth}.{column}"])
+            self.explain(["grant cards.id=token.sub", f"grant boards{nth}.{column}=cards.board"])
+
+    def test_a_tenant_may_have_another_name(self):
+        self.create_tenants()
+        self.commit(
+            "CREATE TABLE pins(id integer PRIMARY KEY, org integer, board integer)",
+            "CREATE TABLE flags(id integer PRIMARY KEY, org integer, board integer, FOREIGN KEY(org, board) REFERENCES boards)",
+        )
+        self.explain([*BOARDS, "key pins=", "grant pins.board=boards.id and pins.org=boards.tenant"])
+        self.explain([*BOARDS, "grant pins.board=boards.id if across tenant"])
+        self.explain([*BOARDS, "key flags=", "grant flags.board=boards.id and flags.org=token.org"])
+        self.explain([*BOARDS, "grant flags.board=boards.id if across org"])
+
     def test_a_set_needs_the_whole_primary_key(self):
         self.create_tenants()
         seen = ["set seen=boards", "grant seen.owner=token.sub", "key boards="]
@@ -159,7 +198,7 @@ class Tenants(Leaks):
 
     def test_a_new_foreign_key_keeps_the_server_running(self):
         self.create_tenants(key="")
-        rules = [*BOARDS, "grant cards.board=boards.id"]
+        rules = [*BOARDS, "grant cards.board=token.board"]
         self.serve_rules(*rules)
         self.commit(*self.add_foreign_key())
         self.assert_last_run(rules, "cards", "DELETE FROM cards WHERE id = 2", ["cards/1,1"])
@@ -167,7 +206,7 @@ class Tenants(Leaks):
     def assert_last_run(self, rules, table, write, keys):
         self.commit(write)
         self.logged("the next start will be refused", f"grant {table}")
-        eventually(lambda: [key for key in self.state(token(sub=ANN)) or [] if key.startswith(table)] == keys, lambda: self.server.messages)
+        eventually(lambda: [key for key in self.state(token(sub=ANN, board=1)) or [] if key.startswith(table)] == keys, lambda: self.server.messages)
         self.server.terminate()
         self.refused(*rules)
 
@@ -326,12 +365,18 @@ class PostgresTenantTest(Tenants, tracker.Postgres):
         return ["ALTER TABLE cards ADD FOREIGN KEY(tenant, board) REFERENCES boards"]
 
     def test_a_parents_longer_key_stops_the_rows(self):
+        self.lengthen_parents_key(*self.add_foreign_key())
+
+    def test_a_longer_key_needs_no_foreign_key(self):
+        self.lengthen_parents_key()
+
+    def lengthen_parents_key(self, *statements):
         self.commit(
             "CREATE TABLE boards(tenant integer, id integer PRIMARY KEY, owner integer, tag text)",
             "CREATE TABLE cards(id integer PRIMARY KEY, tenant integer, board integer, tag text)",
         )
         self.install("clock", "boards", "cards")
         self.serve_rules(*BOARDS, "grant cards.board=boards.id")
-        self.commit("ALTER TABLE boards DROP CONSTRAINT boards_pkey, ADD PRIMARY KEY(tenant, id)", *self.add_foreign_key())
+        self.commit("ALTER TABLE boards DROP CONSTRAINT boards_pkey, ADD PRIMARY KEY(tenant, id)", *statements)
         self.commit("INSERT INTO boards VALUES(1, 1, 7, ''), (2, 1, 8, '')", "INSERT INTO cards VALUES(2, 2, 1, '')")
         self.logged("serving no rows", "expose")

@@ -78,7 +78,7 @@ impl Planner<'_> {
         Some(key[..last].iter().map(scope).collect())
     }
 
-    /// The scopes of the compared columns, in the foreign keys of both tables.
+    /// The scopes of the compared columns, in the foreign keys of both tables, and in the primary key of an `id`.
     fn foreign_scopes(&self, rule: &Rule) -> Vec<Scope> {
         let table = &self.policy.tables[rule.table].original;
         let is_whole = |key: &ForeignKey| {
@@ -102,16 +102,31 @@ impl Planner<'_> {
             // `tasks.project=members.project`, it counts unless the rule compares a whole primary or foreign key.
             let is_own_key = self.key(rule.table).map(|column| &column.name).eq([name]);
             let is_exact = has_whole_key || is_own_key || self.identifies_row(source);
+            let is_compared = |own: &str| source.columns.iter().any(|(name, _)| name == own);
             for (key, (own, referenced)) in self.earlier_columns(source.table, other) {
-                let is_compared = source.columns.iter().any(|(name, _)| name == own);
                 // In the referenced table, only the referenced column is the tenant: `projects.home=members.tenant` scopes nothing.
-                if key.table.eq_ignore_ascii_case(table) || (!is_compared && !is_exact) {
+                if key.table.eq_ignore_ascii_case(table) || (!is_compared(own) && !is_exact) {
                     let holder = &self.policy.tables[source.table].original;
                     scopes.push((referenced.clone(), describe(holder, other, key)));
                 }
             }
+            scopes.extend(self.id_scopes(rule.table, name));
+            // If a foreign key has given the scopes above, it also knows their names in the rule's table.
+            if self.earlier_columns(rule.table, name).is_empty() {
+                let earlier = self.id_scopes(source.table, other).into_iter();
+                scopes.extend(earlier.filter(|(scope, _)| !is_compared(scope)));
+            }
         }
         scopes
+    }
+
+    /// The columns that precede `name` in a table's primary key, if `name` is an `id` that is not unique by itself.
+    fn id_scopes(&self, nth: usize, name: &str) -> Vec<Scope> {
+        let problem = "`id` is only a part of its table's primary key, so the rule may also match other rows with the same `id`: compare the earlier columns of that key too, joined by `and`, which hides those rows";
+        let is_it = |column: &&Column| is_id(name) && column.name == name && !column.is_unique;
+        let place = self.key(nth).find(is_it).and_then(|id| id.in_key);
+        let earlier = self.key(nth).filter(|column| column.in_key < place);
+        Vec::from_iter(earlier.map(|column| (column.name.clone(), problem.to_owned())))
     }
 
     /// The pairs of columns that precede a column in its foreign keys. A column that is unique by itself needs none.
