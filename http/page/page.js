@@ -37,7 +37,7 @@ let arriving = [];
 let most = 0;
 let total = 0;
 let hasRows = false;
-/** @type {string[]} The prefix of each table. */
+/** @type {[start: string, columns: string[]][]} The prefix of each table, and the columns of its keys if they are known. */
 let tables = [];
 /** @type {string | null} The last key that is shown, if there are more. */
 let last = null;
@@ -103,17 +103,25 @@ function count() {
   const shown = table.size.toLocaleString("en");
   if (last !== null) {
     element("count").textContent = `the first ${shown} of ${total.toLocaleString("en")}`;
-    hint("Keys are in text order here, so 10 comes before 2. Type a longer prefix for the others.");
+    hint("Keys are in text order here, so 10 comes before 2. Type a longer prefix for the others. ", ...searchAdvice());
     return;
   }
   element("count").textContent = `${shown} ${table.size === 1 ? "key" : "keys"}`;
-  const lacksTable = hasRows && shownPrefix !== "" && !tables.some((start) => start.startsWith(shownPrefix) || shownPrefix.startsWith(start));
-  if (table.size === 0 && lacksTable) {
-    const links = tables.flatMap((start, nth) => [nth === 0 ? " Try " : " or ", link(start + shownPrefix)]);
-    hint("The search matches the start of a key, which is table/key.", ...links);
-  } else {
-    hint();
+  hint(...searchAdvice());
+}
+
+/** Says why the search may have missed the wanted key. */
+function searchAdvice() {
+  if (table.size === 0 && shownPrefix !== shownPrefix.trim()) {
+    return ["The search starts or ends with a space. Try ", link(shownPrefix.trim(), shownPrefix.trim() || "all keys")];
   }
+  const [searched, columns = []] = tables.find(([start]) => shownPrefix.startsWith(start)) ?? [];
+  // Even a search with results may mean a key: `us` finds all of `users`, but not `countries/us`.
+  if (tables.length > 0 && shownPrefix !== "" && !searched) {
+    const links = tables.flatMap(([start], nth) => [nth === 0 ? " Try " : " or ", link(start + shownPrefix)]);
+    return ["The search matches the start of a key, which is table/key.", ...links];
+  }
+  return table.size === 0 && columns.length > 0 ? [`The keys of this table have the form ${searched}${columns.join()}.`] : [];
 }
 
 /** @param {string[]} prefixes */
@@ -151,7 +159,7 @@ const handlers = {
     arriving = [];
     let name;
     [most, total, name, hasRows, tables] = start;
-    listTables(tables);
+    listTables(tables.map(([start]) => start));
     element("source").textContent = name;
     document.title = name ? `${name} · kvwatch` : "kvwatch";
   },

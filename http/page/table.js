@@ -43,6 +43,7 @@ export class Table {
   #isScheduled = false;
   #rowHeight = 28;
   #headHeight = 0;
+  #height = 0;
   #timer = 0;
 
   constructor() {
@@ -50,7 +51,7 @@ export class Table {
     this.#scroller.addEventListener("scroll", draw, { passive: true });
     this.#scroller.addEventListener("keydown", (event) => this.#press(event));
     this.#body.addEventListener("click", (event) => this.#click(event));
-    new ResizeObserver(draw).observe(this.#scroller);
+    new ResizeObserver(() => this.#resize()).observe(this.#scroller);
   }
 
   get size() {
@@ -112,6 +113,17 @@ export class Table {
       this.#isScheduled = false;
       this.#draw();
     });
+  }
+
+  /** The details take their space from the table, and grow as they load. A chosen row that was in view stays there. */
+  #resize() {
+    const place = this.#chosen === null ? -1 : this.#order.indexOf(this.#chosen);
+    const top = place * this.#rowHeight - this.#scroller.scrollTop;
+    if (place >= 0 && top >= 0 && top + this.#headHeight < this.#height) {
+      this.#reveal(place);
+    }
+    this.#height = this.#scroller.clientHeight;
+    this.#schedule();
   }
 
   /** Brings the order up to date. */

@@ -323,6 +323,48 @@ class RowsTest(test_page.BrowserTest, CommandTest):
         self.browser.find_element(By.LINK_TEXT, "table5/77").click()
         self.wait(lambda: self.texts(KEYS) == ["table5/77"])
 
+    def test_a_key_may_start_a_tables_name(self):
+        self.set("it", "Italy")
+        self.open()
+        self.search("it", "items/1")
+        self.pictures("start-of-table")
+        self.browser.find_element(By.LINK_TEXT, "settings/it").click()
+        self.wait(lambda: self.texts(KEYS) == ["settings/it"])
+
+    def test_a_failed_search_names_the_key_columns(self):
+        self.sql("CREATE TABLE stock(sku, shop, PRIMARY KEY(shop, sku))")
+        self.open("--table=stock", "--key=items=qty")
+        for text, form in [("items/1", "items/qty,id"), ("stock/1", "stock/shop,sku")]:
+            self.search(text)
+            self.assertEqual(self.text("hint"), f"The keys of this table have the form {form}.")
+        self.pictures("key-columns")
+
+    def test_a_pasted_space_gets_a_hint(self):
+        self.open()
+        for text in ["items/1 ", " items/1"]:
+            self.search(text)
+            self.assertIn("a space", self.text("hint"))
+            self.pictures("space")
+            self.browser.find_element(By.CSS_SELECTOR, "#hint a").click()
+            self.wait(lambda: self.texts(KEYS) == ["items/1"])
+
+    def test_details_keep_their_row_in_view(self):
+        # The details grow a second time, when the long value has loaded.
+        self.sql("WITH n(n) AS (SELECT 2 UNION ALL SELECT n + 1 FROM n WHERE n < 200) INSERT INTO items(id, body) SELECT n, ? FROM n", "x" * 2003)
+        self.open(prefix="items/")
+        is_in_view = """
+            const { x, top, bottom } = document.querySelector("[aria-selected=true]").getBoundingClientRect();
+            return [top + 2, bottom - 2].every((y) => document.elementFromPoint(x + 20, y)?.closest("[aria-selected=true]"));
+        """
+        for width in [1280, 390]:
+            with self.screen(width):
+                self.browser.refresh()
+                self.wait(lambda: self.texts(KEYS))
+                with clicking(run("const { x, bottom } = document.getElementById('table').getBoundingClientRect(); return { x: x + 20, y: bottom - 10 }")):
+                    pass
+                self.wait(lambda: "x" * 2003 in self.texts(".fields > * > *") and run(is_in_view))
+                self.picture(f"last-row-{width}", width, at_top=True)
+
     def test_a_search_without_a_table_gets_a_hint(self):
         self.sql("INSERT INTO items(id) VALUES(12345)")
         self.open()

@@ -125,18 +125,16 @@ impl Store for Served {
         (self.name.clone(), self.handle.origin().has_rows)
     }
 
-    fn tables(&self) -> Vec<String> {
+    fn tables(&self) -> Vec<(String, Vec<String>)> {
         let origin = self.handle.origin();
         let names = origin
             .selector
             .parts()
             .filter_map(table_name)
             .filter(|_| origin.has_rows);
-        let mut prefixes = Vec::from_iter(
-            names.map(|name| String::from_utf8_lossy(&table_prefix(&name)).into_owned()),
-        );
-        prefixes.dedup();
-        prefixes
+        let mut tables = Vec::from_iter(names.map(|name| describe_keys(&origin, &name)));
+        tables.dedup();
+        tables
     }
 
     fn problems(&self) -> Vec<String> {
@@ -156,6 +154,18 @@ impl Store for Served {
     fn freshness(&self) -> Option<Freshness> {
         self.handle.origin().mirror()?.freshness()
     }
+}
+
+/// A table's prefix, and the columns of `--key` and of its primary key. A relay knows no primary key, and names no columns.
+fn describe_keys(origin: &Origin, table: &str) -> (String, Vec<String>) {
+    let prefix = String::from_utf8_lossy(&table_prefix(table)).into_owned();
+    let mut primary = origin.columns(table).unwrap_or_default().to_vec();
+    primary.retain(|column| column.in_key.is_some());
+    primary.sort_by_key(|column| column.in_key);
+    let keyed = origin.keyed.iter().filter(|keyed| keyed.table == table);
+    let leading = keyed.flat_map(|keyed| keyed.columns.iter().map(|(name, _)| name.clone()));
+    let columns = leading.chain(primary.iter().map(|column| column.name.clone()));
+    (prefix, columns.filter(|_| !primary.is_empty()).collect())
 }
 
 async fn current_state(origin: &Origin) -> Result<View, Refusal> {

@@ -66,8 +66,8 @@ pub trait Store: Send + Sync + 'static {
         (String::new(), false)
     }
 
-    /// The prefix of each table.
-    fn tables(&self) -> Vec<String> {
+    /// The prefix of each table, and the columns of its keys if they are known.
+    fn tables(&self) -> Vec<(String, Vec<String>)> {
         Vec::new()
     }
 
