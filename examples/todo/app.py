@@ -117,7 +117,7 @@ class Handler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         path, user = self.route()
         if not user:
-            self.send_error(HTTPStatus.FORBIDDEN)
+            self.respond("you are not logged in", status=HTTPStatus.FORBIDDEN)
             return
         try:
             statements = ACTIONS[path]
@@ -136,7 +136,7 @@ class Handler(BaseHTTPRequestHandler):
         if execute(self.options.database, statements, parameters) or path in ["/create", "/post", "/publish"]:
             self.respond("")
         elif not execute(self.options.database, [MEMBERSHIP], parameters):
-            self.send_error(HTTPStatus.FORBIDDEN)
+            self.respond("you are no longer a member of this project", status=HTTPStatus.FORBIDDEN)
         elif path == "/remove" and parameters["value"] == user:
             self.respond("a project needs a member, and you are the last one", status=HTTPStatus.CONFLICT)
         else:

@@ -189,8 +189,36 @@ class ExampleTest(CommandTest):
     def test_the_page_waits_for_kvwatch(self):
         command = self.start_app(self.directory / "to do.db")
         self.enter("create", "Garden")
+        self.expect_writes("Create project “Garden”: saved, waiting for the list…")
         self.start(KVWATCH, *command)
         self.expect_items("Eve")
+        self.expect_writes()
+
+    def test_saved_writes_show_during_an_outage(self):
+        self.open_garden()
+        self.server.kill()
+        for action, text in [("create", "Shed"), ("invite", "fay"), ("post", "Rain"), ("add", "Dig")]:
+            self.enter(action, text)
+        labels = ["Create project “Shed”", "Add member “fay”", "Post to users “Rain”"]
+        self.expect_writes(*[f"{label}: saved, waiting for the list…" for label in labels])
+        self.assertFalse(self.asks_before_leaving())
+        script("new MutationObserver(() => (window.items ??= document.querySelectorAll('li').length)).observe(document.querySelector('#writes'), { childList: true })")
+        self.start(*self.server.process.args)
+        self.expect_writes()
+        # The lists had all rows before the first line went.
+        self.assertEqual(script("return items"), 5)
+        self.expect_items("Dig", "Eve", "fay", "Eve", "Rain")
+
+    def test_the_page_fits_a_phone(self):
+        self.open_garden()
+        self.use_a_phone()
+        url = "https://example.com/" + "x" * 150
+        for action in ["add", "invite", "post", "create"]:
+            self.enter(action, url)
+        self.expect_items("Eve", "Eve", *[url] * 3)
+        self.assertLessEqual(script("return document.documentElement.scrollWidth"), 390)
+        heights = script("return [...document.querySelectorAll('button, input')].map((control) => control.offsetHeight).filter(Boolean)")
+        self.assertGreaterEqual(min(heights), 44)
 
     def test_failed_writes_can_be_sent_again(self):
         self.open_garden()
@@ -233,14 +261,17 @@ class ExampleTest(CommandTest):
             self.assertEqual(file.execute("SELECT user_id FROM members WHERE project_id = ?", [shed]).fetchall(), [("bob",)])
             self.assertEqual(file.execute("SELECT count(*) FROM projects WHERE name = 'Shed'").fetchall(), [(2,)])
 
+    def use_a_phone(self):
+        browser().execute_cdp_cmd("Emulation.setDeviceMetricsOverride", {"width": 390, "height": 700, "deviceScaleFactor": 1, "mobile": False})
+        self.addCleanup(browser().execute_cdp_cmd, "Emulation.clearDeviceMetricsOverride", {})
+
     def fail_writes_on_a_phone(self):
         """Fills the list of unsaved writes, below a long list of tasks."""
         project = self.open_garden()
         with contextlib.closing(sqlite3.connect(self.directory / "to do.db", timeout=LIMIT)) as file, file:
             file.executemany("INSERT INTO tasks VALUES (?, ?, 'Dig')", [(number, project) for number in range(40)])
         self.expect_items("Eve", *["Dig"] * 40)
-        browser().execute_cdp_cmd("Emulation.setDeviceMetricsOverride", {"width": 390, "height": 700, "deviceScaleFactor": 1, "mobile": False})
-        self.addCleanup(browser().execute_cdp_cmd, "Emulation.clearDeviceMetricsOverride", {})
+        self.use_a_phone()
         self.app.process.send_signal(signal.SIGSTOP)
         for _ in range(8):
             self.enter("create", "Shed")
@@ -349,7 +380,8 @@ class ExampleTest(CommandTest):
         self.server.kill()
         self.assertEqual(self.post("remove", "eve", project, "eve"), 200)
         self.enter("add", "Rake")
-        self.expect_writes("Add task “Rake”: not saved (status 403)")
+        self.expect_writes("Add task “Rake”: not saved (you are no longer a member of this project)")
+        self.assertEqual(browser().find_element("css selector", "#writes button:not([hidden])").text, "Discard")
         self.assertEqual(script("return document.querySelector('.tasks').textContent"), "")
 
     def post(self, action, user, project, value):
