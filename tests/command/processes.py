@@ -103,12 +103,12 @@ class Process:
 
 
 class Nginx(Process):
-    """nginx with the text `http` in that block, and `main` before it. A free port replaces that of `listen 80`."""
+    """nginx with the text `http` in that block, and `main` before it. A free port replaces that of `listen 80` or `listen 443`."""
 
     def __init__(self, directory, http, main="master_process off; events { worker_connections 8192; }", launcher=()):
         self.port, config = free_port(), directory / "nginx.conf"
         paths = "".join(f"{name}_temp_path temp;" for name in ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"])
-        http = http.replace("listen 80;", f"listen 127.0.0.1:{self.port};")
+        http = re.sub(r"listen (80|443)\b", f"listen 127.0.0.1:{self.port}", http)
         config.write_text(f"""
             daemon off; pid nginx.pid; {main}
             http {{ access_log off; {paths} {http} }}

@@ -7,6 +7,7 @@ import re
 import resource
 import signal
 import socket
+import subprocess
 import time
 
 import httpx
@@ -137,6 +138,13 @@ class NginxTest(BehindNginx):
         self.commit("INSERT INTO projects VALUES(1, 'launched')")
         for visitor in visitors:
             self.assertTrue(any(b"launched" in line for line in visitor))
+
+    def test_serves_http2_over_tls(self):
+        line = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=a -addext subjectAltName=IP:127.0.0.1 -out forum.pem -keyout forum.key"
+        subprocess.run(line.split(), cwd=self.directory, check=True, capture_output=True)
+        url = self.start_nginx(guide(self.instance().url, self.instance().url, tls=True)).replace("http:", "https:")
+        curl = ["curl", "-sS", "--noproxy", "*", "--cacert", "forum.pem", "-I", f"{url}/v1/kvwatch.js"]
+        self.assertRegex(subprocess.check_output(curl, cwd=self.directory, text=True, timeout=LIMIT), "^HTTP/2 200")
 
     def test_site_shares_its_host(self):
         site = r"location / { return 200 forum; } location ~ \.js$ { return 404; }"

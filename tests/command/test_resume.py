@@ -4,6 +4,7 @@ import contextlib
 import http.client
 import json
 import random
+import re
 import struct
 import time
 import zlib
@@ -299,9 +300,11 @@ class SlotTest(EverySource, EveryPostgres, CheapStates, Instances, teams.Postgre
         self.assertEqual(loading.wait(), 1)
 
 
-def guide(first, second):
+def guide(first, second, tls=False):
     """The guide's configuration of nginx, for these two instances."""
     text = example("docs/browser/deploy.md", "upstream kvwatch")
+    if not tls:
+        text = re.sub(r"listen 443 .*(\n *ssl_.*)*", "listen 80;", text)
     return text.replace("10.0.0.1:8080", first.removeprefix("http://")).replace("10.0.0.2:8080", second.removeprefix("http://"))
 
 
