@@ -115,7 +115,7 @@ function searchAdvice() {
   if (table.size === 0 && shownPrefix !== shownPrefix.trim()) {
     return ["The search starts or ends with a space. Try ", link(shownPrefix.trim(), shownPrefix.trim() || "all keys")];
   }
-  const [searched, columns = []] = tables.find(([start]) => shownPrefix.startsWith(start)) ?? [];
+  const [searched, columns = []] = tables.find(([start]) => `${shownPrefix}/`.startsWith(start)) ?? [];
   // Even a search with results may mean a key: `us` finds all of `users`, but not `countries/us`.
   if (tables.length > 0 && shownPrefix !== "" && !searched) {
     const links = tables.flatMap(([start], nth) => [nth === 0 ? " Try " : " or ", link(start + shownPrefix)]);

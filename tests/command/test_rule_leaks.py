@@ -79,6 +79,16 @@ class Tenants(Leaks):
             self.assertEqual(self.rows("cards", ANN), ["cards/1"])
             self.server.terminate()
 
+    def test_a_foreign_key_to_a_third_table_scopes_no_id(self):
+        self.create_tenants(key="")
+        self.commit(
+            "CREATE TABLE seats(owner integer, board integer, PRIMARY KEY(owner, board))",
+            "CREATE TABLE pins(id integer PRIMARY KEY, tenant integer, owner integer, board integer, FOREIGN KEY(owner, board) REFERENCES seats)",
+        )
+        rule = "grant pins.board=boards.id and pins.owner=token.sub"
+        self.assertIn("`boards.id` is only a part", self.refused(*BOARDS, "key pins=", rule))
+        self.explain([*BOARDS, "key pins=", f"{rule} and pins.tenant=boards.tenant"])
+
     def test_a_granted_id_needs_no_foreign_key_either(self):
         self.create_tenants(key="")
         mine, rule = ["grant cards.id=token.sub", "key boards="], "grant boards.id=cards.board"

@@ -168,8 +168,8 @@ impl Users {
         let account = directory.account(&session.user);
         let is_valid = match &session.proof {
             Proof::Password(hash) => account.and_then(Account::hash) == Some(hash),
-            // Only a new password ends a signed token. If any change of users or roles did, an administrator would have
-            // to log in again after each request.
+            // A new password or the user's deletion ends a signed token. If any change of users or roles did, an
+            // administrator would have to log in again after each request.
             Proof::Signature(revision) => {
                 *revision >= account.map_or(directory.revision, |account| account.secret_since)
             }

@@ -111,8 +111,10 @@ impl Planner<'_> {
                 }
             }
             scopes.extend(self.id_scopes(rule.table, name));
-            // If a foreign key has given the scopes above, it also knows their names in the rule's table.
-            if self.earlier_columns(rule.table, name).is_empty() {
+            // A foreign key to the source has given its scopes above, under their names in the rule's table.
+            let parent = &self.policy.tables[source.table].original;
+            let keys = self.earlier_columns(rule.table, name);
+            if !(keys.iter()).any(|(key, _)| key.table.eq_ignore_ascii_case(parent)) {
                 let earlier = self.id_scopes(source.table, other).into_iter();
                 scopes.extend(earlier.filter(|(scope, _)| !is_compared(scope)));
             }
@@ -122,11 +124,14 @@ impl Planner<'_> {
 
     /// The columns that precede `name` in a table's primary key, if `name` is an `id` that is not unique by itself.
     fn id_scopes(&self, nth: usize, name: &str) -> Vec<Scope> {
-        let problem = "`id` is only a part of its table's primary key, so the rule may also match other rows with the same `id`: compare the earlier columns of that key too, joined by `and`, which hides those rows";
+        let table = &self.policy.tables[nth].original;
+        let problem = format!(
+            "`{table}.{name}` is only a part of the primary key, so the rule may also match other rows with the same `{name}`: compare the earlier columns of that key too, joined by `and`, which hides those rows"
+        );
         let is_it = |column: &&Column| is_id(name) && column.name == name && !column.is_unique;
         let place = self.key(nth).find(is_it).and_then(|id| id.in_key);
         let earlier = self.key(nth).filter(|column| column.in_key < place);
-        Vec::from_iter(earlier.map(|column| (column.name.clone(), problem.to_owned())))
+        Vec::from_iter(earlier.map(|column| (column.name.clone(), problem.clone())))
     }
 
     /// The pairs of columns that precede a column in its foreign keys. A column that is unique by itself needs none.
