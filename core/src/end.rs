@@ -14,6 +14,8 @@ use std::fmt;
 /// assert!(EndReason::ShutDown.is_normal() && !EndReason::Failed.is_normal());
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
+///
+/// An end can also replace the lag for a stale read, and the events after it: see [`Watcher::skip_to`](crate::Watcher::skip_to).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 // As large as a word, so that an event beside it in a `Result` is aligned.

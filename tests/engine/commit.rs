@@ -103,6 +103,24 @@ fn history_counts_the_bytes_of_failed_keys() {
 }
 
 #[test]
+fn ingress_counts_the_bytes_of_failed_keys() {
+    let builder = Builder::new().ingress_bytes(10_000).inline_dispatch(false);
+    let (mut publisher, _hub, _dispatcher) = builder.build().unwrap();
+    let rows = (0..1_000).map(|row| put(&format!("{row:040}")));
+    publisher.commit(rows, || Err("locked")).unwrap_err();
+    let refused = publisher.try_reserve().unwrap_err();
+    assert!(matches!(refused.kind(), PublishErrorKind::Full { .. }));
+}
+
+#[test]
+fn failed_commit_reaches_a_watcher_without_a_dispatcher() {
+    let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new());
+    let watcher = hub.watch("k").unwrap();
+    publisher.commit([put("k")], || Err("locked")).unwrap_err();
+    assert!(watcher.is_behind(), "the lag is queued");
+}
+
+#[test]
 fn failed_commit_without_changes_is_no_lag() {
     let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new());
     let mut watcher = hub.watch(Selector::all()).unwrap();

@@ -107,6 +107,16 @@ fn stale_reads_hide_no_close_or_reset() {
 }
 
 #[test]
+fn close_stops_stale_reads_after_a_shutdown() {
+    let (publisher, hub, _dispatcher) = inline_engine(Builder::new().last_commit(8));
+    let mut watcher = hub.watch("k").unwrap();
+    drop(publisher);
+    watcher.closer().close();
+    watcher.skip_to(3);
+    assert!(matches!(received(&mut watcher)[..], [End(_)]));
+}
+
+#[test]
 fn read_before_the_start_is_stale() {
     let (_publisher, hub, _dispatcher) = inline_engine(Builder::new().last_commit(8));
     let mut watcher = hub.watch("k").unwrap();

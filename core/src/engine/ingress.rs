@@ -200,7 +200,7 @@ impl Ingress {
     fn close(&self, open: &mut MessageBatch) -> usize {
         let mut full = self.take(open);
         full.closed = true;
-        let bytes = full.records.total_bytes();
+        let bytes = full.bytes();
         let sent = self.sent_bytes.load(Relaxed) + bytes as u64;
         self.sent_bytes.store(sent, Relaxed);
         if self.channel.try_send(full).is_err() {
@@ -277,7 +277,7 @@ impl Ingress {
     fn receive_closed(&self) -> Option<MessageBatch> {
         // Cheaper than a `try_recv` that finds nothing.
         let next = self.has_batch().then(|| self.channel.try_recv())??;
-        let bytes = next.records.total_bytes() as u64;
+        let bytes = next.bytes() as u64;
         let received = self.received_bytes.load(Relaxed) + bytes;
         self.received_bytes.store(received, Relaxed);
         Some(next)

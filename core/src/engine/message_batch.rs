@@ -39,6 +39,12 @@ pub(crate) struct Sealed {
 }
 
 impl MessageBatch {
+    /// The bytes that a closed batch counts as, including the keys of a failed commit.
+    pub(crate) fn bytes(&self) -> usize {
+        let lost_keys = self.gap.as_deref().map(Gap::weight_of_lost_keys);
+        self.records.total_bytes() + lost_keys.map_or(0, |(_, bytes)| bytes)
+    }
+
     /// Adds a transaction of one change.
     pub(crate) fn push(&mut self, revision: Revision, change: &Change) {
         self.records.push(revision, change);

@@ -234,7 +234,7 @@ impl Draft<'_> {
     ///
     /// # Errors
     /// As [`Publisher::publish_transactions`], and [`MissingRevision`](PublishErrorKind::MissingRevision) for changes before
-    /// the first `at`, if the store numbers its commits. Nothing is published, and the transactions move into the error. Changes without a revision have 0 there.
+    /// the first `at`, if the store numbers its commits. Nothing is published, and the transactions move into the error. With `MissingRevision`, the first one has the revision 0 there.
     #[inline]
     pub fn publish(&mut self) -> Result<Revision, PublishError<Entries>> {
         self.send(WaitPolicy::Block)

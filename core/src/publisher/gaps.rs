@@ -202,8 +202,8 @@ impl Publisher {
         self.take_room(closed);
         self.after_gap(last, events, 1);
         if events == 0 {
-            // A gap visits every watcher, which would stall a failed commit. No events can pile up meanwhile.
-            return self.engine.scheduler.wake_dispatcher();
+            // The search for a gap's watchers visits all of them, which would stall a failed commit.
+            self.scheduling.treat_as_crowded(last);
         }
         self.schedule(true, events, true, WaitPolicy::Block);
     }

@@ -560,6 +560,13 @@ impl Queue {
         self.state.lock().ending.reason()
     }
 
+    /// The end reason, unless the engine was shut down and nobody has closed the watcher since.
+    pub(crate) fn end_other_than_shutdown(&self) -> Option<EndReason> {
+        let ending = self.state.lock().ending;
+        let has_engine_ended = matches!(ending, Ending::WithEngine(_));
+        (ending.reason()).filter(|reason| !has_engine_ended || *reason != EndReason::ShutDown)
+    }
+
     pub(crate) fn stats(&self, head: Revision) -> WatcherStats {
         let state = self.state.lock();
         WatcherStats {

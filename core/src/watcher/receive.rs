@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use super::{Closer, Watcher};
 use crate::batch::Batch;
 use crate::change::Revision;
-use crate::end::EndReason;
 use crate::engine::catch_up::{CatchUp, HistoryCursor, Reading};
 use crate::engine::log_reads::{PollingTask, RETRY_PAUSE, ReplayJob};
 use crate::engine::scheduler::blocking::Awaited;
@@ -80,11 +79,10 @@ impl Watcher {
             return Ok(Filled::Ready);
         }
         if let Some(lag) = self.stale_lag() {
-            return match self.end_reason() {
-                // A shutdown promises every event, and the store is still there to be read.
-                None | Some(EndReason::ShutDown) => self.report(lag),
-                // The reads may stay stale for good, as after a restore, and the loop must still end.
+            // The reads may stay stale for good, as after a restore, and the consumer's loop must still end.
+            return match self.closer.queue.end_other_than_shutdown() {
                 Some(reason) => Err(RecvError::Closed(reason)),
+                None => self.report(lag),
             };
         }
         let Closer { engine, queue, .. } = &self.closer;

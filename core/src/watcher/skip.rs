@@ -50,8 +50,8 @@ impl Watcher {
     ///
     /// If the read is older than the watcher's start, or than its position at the last receive, the next receive reports
     /// a lag, so that your loop reads again. Until then, the bookmark goes back to `revision`. If you read a replica, pause
-    /// before that read, or the loop spins until the replica has caught up. Every end except a shutdown takes the place of
-    /// that lag, so a close or a drain stops the loop.
+    /// before that read, or the loop spins until the replica has caught up. The lag comes even after a shutdown, so
+    /// that the copy gets the last state. Any other end takes its place, and a close always stops the loop.
     ///
     /// A revision above the hub's counts only if [the store numbers its commits](crate::Publisher#who-numbers-the-revisions).
     /// Otherwise the store must count differently from the engine, and the watcher skips nothing.
