@@ -3,7 +3,9 @@
 import json
 import pathlib
 import re
+import shlex
 import subprocess
+from collections.abc import Collection
 from typing import Any
 
 import psycopg
@@ -18,6 +20,14 @@ HELD = 'cat; until [ -e "$0/go" ]; do sleep 0.05; done'
 
 def summary(lines: list[dict[str, Any]]) -> list[str]:
     return [f"{line['type']} {line.get('key') or line.get('table', '')}".strip() for line in lines]
+
+
+def printed_question(said: str) -> str:
+    """Returns the value of the `--earlier` that a stopped consumer has printed."""
+    printed = re.search("`--earlier (.*?)`", said)
+    assert printed, said
+    [value] = shlex.split(printed[1])
+    return value
 
 
 def peak_mebibytes(process: Process) -> int:
@@ -58,13 +68,28 @@ class SlotTest(CommandTest):
     def record(self) -> Any:
         return json.loads(self.execute("SELECT obj_description(oid, 'pg_publication') FROM pg_publication"))
 
-    def drain(self, *flags: str, url: str | None = None, status: int = 0) -> list[dict[str, Any]]:
-        """Consumes the backlog, and returns its lines."""
+    def drain(self, *flags: str, url: str | None = None, status: int | None = 0) -> list[dict[str, Any]]:
+        """Consumes the backlog, and returns its lines. `None` accepts any status."""
         line = [KVWATCH, "tail", url or self.url, "--slot=mail", "--once", *flags]
         done = subprocess.run(line, capture_output=True, text=True, timeout=LIMIT, check=False)
-        self.assertEqual(done.returncode, status, done.stderr)
-        self.messages = done.stderr
+        self.assertIn(status, [done.returncode, None], done.stderr)
+        self.messages, self.status = done.stderr, done.returncode
         return [json.loads(line) for line in done.stdout.splitlines()[1:]]
+
+    def question(self, *flags: str, url: str | None = None) -> str:
+        """Expects a stop before any line, and returns the names that it asks about."""
+        self.assertEqual(self.drain(*flags, url=url, status=1), [])
+        return printed_question(self.messages)
+
+    def answer(self, *flags: str, hidden: Collection[str] = (), url: str | None = None) -> list[dict[str, Any]]:
+        """Expects at least one stop. Answers each by showing all but the `hidden` names, and returns the lines of the backlog."""
+        lines = self.drain(*flags, url=url, status=1)
+        while self.status != 0:
+            flag = "--earlier=" + re.sub(r"\?(\w+)", lambda item: "-" * (item[1] in hidden) + item[1], printed_question(self.messages))
+            self.assertNotIn(flag, flags, self.messages)
+            flags = (*flags, flag)
+            lines += self.drain(*flags, url=url, status=None)
+        return lines
 
     def refusal(self, *flags: str, url: str | None = None) -> str:
         return self.kvwatch("tail", url or self.url, "--slot=mail", "--once", *flags, status=1)

@@ -139,7 +139,7 @@ class RightsTest(SlotTest):
         self.execute("CREATE TABLE pairs(a integer, b integer, shown text, secret text, PRIMARY KEY(a, b))")
         self.install("pairs")
         self.execute("INSERT INTO pairs VALUES(1, 2, 'x', 'y'); ALTER TABLE pairs RENAME a TO c; ALTER TABLE pairs RENAME b TO d")
-        [line] = self.drain("--columns=pairs=shown")
+        [line] = self.answer("--columns=pairs=shown")
         self.assertEqual((line["key"], line["row"]), ("pairs/1,2", {"a": 1, "b": 2, "shown": "x"}))
 
     def test_busy_tables_share_one_read_of_rights(self):

@@ -26,11 +26,12 @@ class ColumnsTest(SlotTest):
         self.assertEqual(self.messages, "")
         return rows
 
-    def test_drop_and_add_needs_the_old_name(self):
+    def answered_rows(self, *flags, **options):
+        return [line["row"] for line in self.answer(*flags, **options)]
+
+    def test_lines_have_the_names_of_their_commits(self):
         self.after_insert(f"{DROP_AND_ADD}; INSERT INTO events VALUES(2, 'hidden', 'bob')")
-        for columns in ["email", "email:=typo"]:
-            self.assertRegex(self.refusal(f"--columns=events={columns}"), r'\["id", "body", "secret"\].*events=id,email:=OLD_NAME')
-        self.assertEqual(self.rows('email:=first, Email := "Body"'), [{"id": 1, "email": "ada"}, {"id": 2, "email": "bob"}])
+        self.assertEqual(self.answered_rows("--columns=events=Email"), [{"id": 1, "body": "ada"}, {"id": 2, "email": "bob"}])
 
     def test_each_table_takes_one_list(self):
         self.after_insert("INSERT INTO other DEFAULT VALUES")
@@ -38,16 +39,6 @@ class ColumnsTest(SlotTest):
             self.assertIn("one list", self.refusal("--columns=events=body", f"--columns={table}=secret"))
         lines = self.drain("--columns=events=body", "--columns=other=id")
         self.assertEqual([line["row"] for line in lines], [{"id": 1, "body": "ada"}, {"id": 1}])
-
-    def test_caller_can_declare_a_new_column(self):
-        self.after_insert(DROP_AND_ADD)
-        self.assertEqual(self.rows("email:="), [{"id": 1}])
-
-    def test_old_name_needs_all_rights(self):
-        # The unchanged `secret` is between the two, so `email` certainly is another column than `body`.
-        self.after_insert(f"{DROP_AND_ADD}; GRANT SELECT(email) ON events TO reader")
-        said = self.refusal("--columns=events=email:=body", url=self.reader)
-        self.assertEqual(("may read all columns" in said, "ada" in said), (True, False))
 
     def test_new_columns_pass_beside_a_new_type(self):
         self.after_insert("ALTER TABLE events ALTER secret TYPE varchar(9), ADD twice int GENERATED ALWAYS AS (id) STORED, ADD a text, ADD b text")
@@ -69,21 +60,20 @@ class ColumnsTest(SlotTest):
         self.install(status=1)
         self.after_insert("ALTER TABLE events RENAME secret TO email; ALTER TABLE events RENAME body TO secret")
         self.install()
-        self.assertIn("email:=OLD_NAME", self.refusal("--columns=events=email"))
+        self.assertEqual(self.question("--columns=events=email"), "public.events=id,?secret")
 
     def test_running_consumer_stops_at_a_reused_name(self):
         run = self.consume("cat", "--columns=events=body")
         run.says("watching")
         self.execute("BEGIN; ALTER TABLE events RENAME body TO old; INSERT INTO events VALUES(1, 'ada'); ALTER TABLE events ADD body text; COMMIT")
         self.assertEqual(run.wait(), 1)
-        self.assertEqual(self.rows("body:=old"), [{"id": 1, "body": "ada"}])
+        self.assertEqual(self.rows("old"), [{"id": 1, "old": "ada"}])
 
     def test_unpublished_choice_gets_a_warning(self):
         self.execute("ALTER PUBLICATION slot_mail_kvwatch SET TABLE events(id, body)")
         self.install(status=1)
         self.execute("INSERT INTO events VALUES(1, 'ada', 'hidden')")
-        self.assertIn("column list", self.refusal("--columns=events=secret"))
-        self.assertEqual(self.drain("--columns=events=secret:=")[0]["row"], {"id": 1})
+        self.assertEqual(self.drain("--columns=events=secret")[0]["row"], {"id": 1})
         self.assertIn("column list", self.messages)
 
     def test_column_list_alone_is_refused(self):
@@ -153,48 +143,9 @@ class ColumnsTest(SlotTest):
         advice = self.refusal(url=url).split("`")[1].split()
         self.assertEqual(self.drain(*advice, url=url)[0]["row"], {"id": 1, "body": "ada"})
 
-    def test_column_list_keeps_a_rename_certain(self):
-        self.execute("ALTER PUBLICATION slot_mail_kvwatch SET TABLE events(id, body)")
-        self.install(status=1)
-        self.after_insert("ALTER TABLE events RENAME body TO email")
-        self.assertEqual(self.rows("email", url=self.reader), [{"id": 1, "email": "ada"}])
-
-    def test_replaced_table_proves_nothing(self):
-        self.after_insert("DROP TABLE events; CREATE TABLE events(id integer PRIMARY KEY, body text, secret text, email text)")
-        self.install(status=1)
-        self.assertIn("email:=OLD_NAME", self.refusal("--columns=events=email"))
-        self.assertEqual(self.rows("email:=body"), [{"id": 1, "email": "ada"}])
-
-    def test_granted_column_outlasts_a_rename(self):
-        self.after_insert("ALTER TABLE events RENAME body TO email")
-        self.assertEqual((self.drain(url=self.reader)[0]["row"], self.messages), ({"id": 1, "body": "ada"}, ""))
-
-    def test_granted_name_shows_no_former_secret(self):
-        self.after_insert("ALTER TABLE events RENAME secret TO old; ALTER TABLE events RENAME body TO secret")
-        self.assertEqual(self.drain(url=self.reader)[0]["row"], {"id": 1, "body": "ada"})
-
     def test_generated_alias_hides_no_rename(self):
         self.after_insert("ALTER TABLE events RENAME secret TO email; ALTER TABLE events ADD secret text GENERATED ALWAYS AS (email) STORED")
-        self.assertIn("email:=OLD_NAME", self.refusal("--columns=events=email"))
-
-    def test_granted_column_outlasts_a_backfill(self):
-        self.after_insert("""ALTER TABLE events ADD next varchar; UPDATE events SET next = body; ALTER TABLE events DROP body;
-            ALTER TABLE events RENAME next TO body; GRANT SELECT(body) ON events TO reader""")
-        self.assertRegex(self.refusal(url=self.reader), r'(?s)"body":"ada".*"next".*body:=OLD_NAME')
-        self.assertEqual(self.rows("body:=next", url=self.reader), [{"id": 1, "body": "ada"}])
-
-    def test_dropped_secret_hides_behind_no_granted_name(self):
-        self.after_insert("ALTER TABLE events DROP secret; ALTER TABLE events RENAME body TO secret")
-        for flags, url in [([], self.reader), (["--columns=events=secret"], self.reader), (["--columns=events=secret"], self.url)]:
-            said = self.refusal(*flags, url=url)
-            self.assertIn("secret:=OLD_NAME", said)
-            self.assertNotIn('"hidden"', said)
-        self.assertEqual(self.rows("secret:=body", url=self.reader), [{"id": 1, "secret": "ada"}])
-
-    def test_granted_column_beside_a_drop_stops(self):
-        self.after_insert("ALTER TABLE events DROP secret, ADD email text; GRANT SELECT(email) ON events TO reader")
-        self.assertIn("events=id,body,email:=OLD_NAME", self.refusal(url=self.reader))
-        self.assertEqual(self.rows("id,body,email:=", url=self.reader), [{"id": 1, "body": "ada"}])
+        self.assertEqual(self.question("--columns=events=email"), "public.events=id,-body,?secret")
 
     def test_column_list_outlasts_a_reused_name(self):
         self.execute("ALTER PUBLICATION slot_mail_kvwatch SET TABLE events(id, body)")
@@ -204,119 +155,23 @@ class ColumnsTest(SlotTest):
         self.install(status=1)
         self.assertEqual(self.drain(url=self.reader)[0]["row"], {"id": 1, "body": "ada"})
 
-    def test_chosen_name_shows_no_former_secret(self):
-        self.after_insert("ALTER TABLE events RENAME secret TO old; ALTER TABLE events RENAME body TO secret")
-        for columns in ["secret", "secret,old"]:
-            self.assertIn("secret:=OLD_NAME", self.refusal(f"--columns=events={columns}"))
-        self.assertEqual(self.rows("secret:=body"), [{"id": 1, "secret": "ada"}])
-
-    def test_former_name_hides_a_dropped_namesake(self):
-        self.after_insert("ALTER TABLE events DROP secret; ALTER TABLE events RENAME body TO secret")
-        self.assertEqual(self.rows("secret:=secret,secret:=body"), [{"id": 1, "secret": "ada"}])
-
-    def test_reused_former_name_passes_in_its_only_place(self):
-        self.after_insert("ALTER TABLE events RENAME secret TO old; ALTER TABLE events RENAME body TO secret; ALTER TABLE events ADD body text")
-        self.assertEqual(self.rows("secret:=body"), [{"id": 1, "secret": "ada"}])
-
-    def test_former_name_passes_no_later_namesake(self):
-        self.execute("ALTER TABLE events RENAME body TO email; ALTER TABLE events ADD body text DEFAULT 'hidden'")
-        self.after_insert("ALTER TABLE events DROP email, ADD email text")
-        self.assertIn("`email:=email`", self.refusal("--columns=events=email:=body"))
-        self.assertEqual(self.rows("email:=body,email:=email"), [{"id": 1, "email": "ada"}])
-
-    def test_position_decides_between_former_names(self):
-        self.execute("ALTER TABLE events RENAME body TO mail; ALTER TABLE events ADD body text DEFAULT 'hidden'")
-        self.after_insert("ALTER TABLE events RENAME mail TO email")
-        self.assertIn("several names", self.refusal("--columns=events=email:=body"))
-        self.assertEqual(self.rows("email:=body,email:=mail"), [{"id": 1, "email": "ada"}])
-
-    def test_two_uncertain_former_names_stop(self):
-        self.after_insert(DROP_AND_ADD)
-        self.assertIn("several names", self.refusal("--columns=events=email:=secret,email:=body"))
-
-    def test_retired_column_yields_to_no_former_name(self):
-        self.execute("ALTER TABLE events RENAME body TO email; ALTER TABLE events ADD body text DEFAULT 'hidden'")
-        self.after_insert("ALTER TABLE events RENAME email TO old; ALTER TABLE events ADD email text")
-        self.assertIn("several names", self.refusal("--columns=events=email:=body"))
-        self.assertEqual(self.rows("email:=body,email:=secret,email:=email"), [{"id": 1, "email": "ada"}])
-
-    def test_undone_migration_needs_the_users_word(self):
-        self.execute("ALTER TABLE events RENAME body TO old; ALTER TABLE events ADD body text DEFAULT 'new'")
-        self.after_insert("ALTER TABLE events DROP body; ALTER TABLE events RENAME old TO body")
-        self.assertIn("body:=OLD_NAME", self.refusal("--columns=events=body"))
-        self.assertEqual(self.rows("body:=body"), [{"id": 1, "body": "new"}])
-
-    def test_altered_secret_costs_no_granted_value(self):
-        self.after_insert("ALTER TABLE events ALTER secret SET NOT NULL, DROP body, ADD body text; GRANT SELECT(body) ON events TO reader")
-        self.assertIn("body:=OLD_NAME", self.refusal(url=self.reader))
-        self.assertEqual(self.rows("body:=body", url=self.reader), [{"id": 1, "body": "ada"}])
-
-    def test_retired_last_column_needs_the_users_word(self):
-        self.execute("ALTER TABLE events ADD note text DEFAULT 'kept'")
-        self.after_insert("ALTER TABLE events RENAME note TO old; ALTER TABLE events ADD note text")
-        self.assertIn("note:=OLD_NAME", self.refusal("--columns=events=note"))
-        self.assertEqual(self.rows("note:=note"), [{"id": 1, "note": "kept"}])
-
-    def test_newly_streamed_neighbour_needs_the_users_word(self):
-        self.execute("ALTER TABLE events ADD twice int GENERATED ALWAYS AS (id) STORED, ADD last text DEFAULT 'z'")
-        self.after_insert("ALTER TABLE events ALTER twice DROP EXPRESSION, ALTER last SET NOT NULL")
-        self.assertIn("last:=OLD_NAME", self.refusal("--columns=events=last"))
-        self.assertEqual(self.rows("last:=last"), [{"id": 1, "last": "z"}])
-
-    def test_empty_successor_replaces_no_value(self):
-        self.execute("ALTER TABLE events ADD next text")
-        self.after_insert("ALTER TABLE events RENAME body TO old; ALTER TABLE events RENAME next TO body")
-        self.assertIn("body:=OLD_NAME", self.refusal("--columns=events=body"))
-        self.assertEqual(self.rows("body:=body"), [{"id": 1, "body": "ada"}])
-
-    def test_new_column_gets_no_value_of_its_namesake(self):
-        # The unchanged `secret` follows `body`, so the position of `body` is certain.
-        self.after_insert("ALTER TABLE events RENAME body TO old; ALTER TABLE events ADD body text")
-        self.execute("INSERT INTO events(id, body) VALUES(2, 'new')")
-        self.assertIn("body:=OLD_NAME", self.refusal("--columns=events=body"))
-        self.assertEqual(self.rows("body:="), [{"id": 1}, {"id": 2, "body": "new"}])
-
-    def test_own_name_passes_the_namesake(self):
-        self.after_insert("ALTER TABLE events RENAME body TO old; ALTER TABLE events ADD body text")
-        self.assertEqual(self.rows("body:=body"), [{"id": 1, "body": "ada"}])
-
-    def test_backfill_before_the_rename_shows_no_secret(self):
-        """The advice of postgres-slots.md: commit the backfill, catch up, and rename later."""
-        self.execute("ALTER TABLE events ADD masked text; GRANT SELECT(masked) ON events TO reader")
-        self.after_insert("UPDATE events SET masked = 'x'")
-        lines = self.drain(url=self.reader)
-        self.execute("ALTER TABLE events DROP secret; ALTER TABLE events RENAME masked TO secret")
-        self.execute("UPDATE events SET body = 'bob'")
-        lines += self.drain(url=self.reader)
-        self.assertNotIn("hidden", str(lines))
-        self.assertEqual(lines[-1]["row"], {"id": 1, "body": "bob", "secret": "x"})
-
-    def test_chosen_columns_may_swap_names(self):
-        self.after_insert("ALTER TABLE events RENAME body TO x; ALTER TABLE events RENAME secret TO body; ALTER TABLE events RENAME x TO secret")
-        self.assertEqual(self.rows("body,secret"), [{"id": 1, "body": "ada", "secret": "hidden"}])
-
-    def test_revoked_column_stops_no_running_consumer(self):
+    def test_revoked_column_stops_a_running_consumer(self):
         run = self.start(KVWATCH, "run", self.reader, "--slot=mail", "--columns=events=body", "--", "cat")
         run.says("watching")
         self.execute("REVOKE SELECT(body) ON events FROM reader; INSERT INTO events VALUES(1, 'ada')")
-        run.says("may no longer read")
-        self.assertEqual(json.loads(run.line())["row"], {"id": 1})
+        run.says("dropped, renamed or revoked")
+        self.execute("GRANT SELECT(body) ON events TO reader")
+        self.assertEqual(json.loads(run.line())["row"], {"id": 1, "body": "ada"})
 
     def test_newly_streamed_neighbour_costs_no_granted_value(self):
         self.execute("ALTER TABLE events ADD twice int GENERATED ALWAYS AS (id) STORED, ADD last text DEFAULT 'z'; GRANT SELECT(last) ON events TO reader")
         self.after_insert("ALTER TABLE events ALTER twice DROP EXPRESSION, ALTER last SET NOT NULL")
-        self.assertIn("last:=OLD_NAME", self.refusal(url=self.reader))
-        self.assertEqual(self.rows("body,last:=last", url=self.reader), [{"id": 1, "body": "ada", "last": "z"}])
+        self.assertEqual(self.answered_rows(url=self.reader), [{"id": 1, "body": "ada", "last": "z"}])
 
     def test_granted_successors_lose_no_value(self):
         self.after_insert("""ALTER TABLE events DROP id, ADD id bigserial PRIMARY KEY; ALTER TABLE events RENAME body TO old;
             ALTER TABLE events ADD body text; GRANT SELECT(id, body, secret) ON events TO reader""")
-        self.assertIn("old:=OLD_NAME", self.refusal(url=self.reader))
-        self.assertEqual(self.rows("body:=body,secret:=secret", url=self.reader), [{"id": 1, "body": "ada", "secret": "hidden"}])
-
-    def test_column_may_return_under_its_name(self):
-        self.after_insert("ALTER TABLE events DROP body, ADD body varchar")
-        self.assertEqual(self.rows("body"), [{"id": 1, "body": "ada"}])
+        self.assertEqual(self.answered_rows(url=self.reader), [{"id": 1, "body": "ada", "secret": "hidden"}])
 
     def test_stop_within_a_load_repeats_nothing(self):
         self.order_load()
@@ -324,7 +179,7 @@ class ColumnsTest(SlotTest):
         self.kvwatch("install", self.url, "--slot=mail", "--columns=events=email")
         self.configure("log_statement", "all")
         run = self.consume("cat", "--columns=events=email")
-        run.says("email:=OLD_NAME")
+        run.says("--earlier")
         reads = self.cluster.log().count("'reads_all'")
         eventually(lambda: self.cluster.log().count("'reads_all'") > reads + 8)
         self.assertEqual(summary(map(json.loads, run.lines.queue)).count("reset"), 1)
@@ -339,21 +194,19 @@ class ColumnsTest(SlotTest):
             self.assertEqual(summary(self.drain()), [f"put other/{first + 1}", f"put events/{nth}"])
 
     def test_dropped_column_stops_a_running_consumer(self):
-        # The caller's word is about the past, and excuses no later migration.
-        run = self.consume("cat", "--columns=events=body:=")
+        # An answer excuses no later migration.
+        run = self.consume("cat", "--columns=events=body", "--earlier=events=id,-body,-secret")
         run.says("watching")
-        self.after_insert(f"{DROP_AND_ADD}; INSERT INTO events VALUES(2, 'hidden', 'bob')")
-        run.says("was dropped: .*SUCCESSOR:=body")
+        self.execute("INSERT INTO events VALUES(1, 'ada', 'hidden')")
         self.assertEqual(json.loads(run.line())["row"], {"id": 1, "body": "ada"})
+        eventually(lambda: self.slot("confirmed_flush_lsn >= pg_current_wal_lsn()"))
+        self.execute(f"{DROP_AND_ADD}; INSERT INTO events VALUES(2, 'hidden', 'bob')")
+        run.says("dropped, renamed or revoked")
         run.terminate()
         eventually(lambda: not self.slot("active"))
-        self.assertEqual(self.rows("email:=body"), [{"id": 2, "email": "bob"}])
+        self.assertEqual(self.answered_rows("--columns=events=email"), [{"id": 2, "email": "bob"}])
 
     def test_colon_stays_a_part_of_a_name(self):
         self.execute("""ALTER TABLE events ADD "body:en" text; INSERT INTO events VALUES(1, 'a', 'b', 'c')""")
-        for typo in ["body:de", "bdy:=body"]:
-            self.assertIn("check the spelling", self.refusal(f"--columns=events={typo}"))
-        self.assertIn("one list", self.refusal("--columns=events=secret", "--columns=events=body:=old"))
-        self.assertIn("needs its table", self.refusal("--columns=body:=old"))
-        self.assertIn("only --slot", self.kvwatch("tail", self.url, "--columns=events=body:=", status=2))
+        self.assertIn("check the spelling", self.refusal("--columns=events=body:de"))
         self.assertEqual(self.rows("body:en"), [{"id": 1, "body:en": "c"}])

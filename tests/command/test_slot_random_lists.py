@@ -16,7 +16,7 @@ import subprocess
 import psycopg
 from cluster import RECENT
 from processes import KVWATCH, LIMIT
-from slots import SlotTest
+from slots import SlotTest, printed_question
 
 HISTORIES = int(os.environ.get("HISTORIES", "3"))
 SEED = int(os.environ.get("SEED", "0"))
@@ -42,7 +42,9 @@ class Walk:
         # The consumer's chosen names, and earlier ones. `None` stands for no flag.
         self.choice = self.public_names()
         self.choices = [None, self.choice]
-        self.former_names = {}
+        self.answers = []
+        # Whether the consumer has warned that an answer drops values of the copy.
+        self.owes_load = False
         self.copy = {}
         self.log = []
 
@@ -101,8 +103,7 @@ class Walk:
     def flags(self):
         if self.choice is None:
             return []
-        items = [f"{name}:={self.former_names[name]}" if name in self.former_names else name for name in self.choice]
-        return [f"--columns=docs={','.join(['id', *items])}"]
+        return [f"--columns=docs={','.join(['id', *self.choice])}"]
 
     def write(self):
         self.schemas.append({column: column.name for column in self.columns})
@@ -110,7 +111,7 @@ class Walk:
         self.sql(f"UPDATE docs SET {', '.join(values)} WHERE id = {self.dice.randint(1, 3)}")
 
     def consume(self):
-        done = self.call("tail", self.role, "--once", *self.flags())
+        done = self.call("tail", self.role, "--once", *self.flags(), *self.answers)
         self.test.assertNotIn("hidden-", done.stdout + done.stderr)
         for line in map(json.loads, done.stdout.splitlines()):
             if "row" in line:
@@ -118,8 +119,13 @@ class Walk:
             elif line["type"] in ("reset", "truncate"):
                 self.copy.clear()
         self.test.counts[f"exit {done.returncode}"] += 1
-        if done.returncode == 0:
-            self.former_names.clear()
+        self.owes_load |= self.has_state and "--earlier hides it" in done.stderr
+        if done.returncode == 0 and self.owes_load:
+            self.owes_load = False
+            self.install("--load=docs")
+            done = self.consume()
+        elif done.returncode == 0:
+            self.answers.clear()
             self.compare()
         return done
 
@@ -132,34 +138,31 @@ class Walk:
 
     def recover(self):
         """Follows the consumer's messages until it passes."""
-        for _ in range(12):
+        for _ in range(STEPS):
             done = self.consume()
             if done.returncode == 0:
                 return
             self.follow(done.stderr.splitlines()[-1])
-        # The open load repeats changes that need contrary former names.
-        self.test.counts["new slot"] += 1
-        self.test.kvwatch("remove", self.test.url, "--slot=mail")
-        self.former_names.clear()
-        self.choice = self.public_names()
-        self.sql(f"GRANT SELECT({', '.join(['id', *self.choice])}) ON docs TO reader")
-        self.install("--table=docs", *["--state"] * self.has_state, *self.flags())
+        self.test.fail("the remedies do not end")
 
     def follow(self, said):
         if printed := re.search("`kvwatch install URL --slot mail (.*?)`", said):
             self.run_printed(shlex.split(printed[1]), said)
-        elif printed := re.search(r"has the columns (\[.*?\]).*`--columns '(.*?)'`", said):
-            self.test.counts["former names"] += 1
-            then = [schema for schema in self.schemas if ["id", *schema.values()] == json.loads(printed[1])]
-            items = printed[2].removeprefix("public.docs=id").split(",")[1:]
-            self.choice = [item.removesuffix(":=OLD_NAME") for item in items]
-            unclear = [column for column in self.columns if f"{column.name}:=OLD_NAME" in items]
-            self.former_names = {column.name: then[-1].get(column, "") for column in unclear}
+        elif "--earlier" in said:
+            self.answer(printed_question(said))
         else:
-            self.test.assertRegex(said, "no column|may not read|several names")
-            self.former_names.clear()
+            self.test.assertRegex(said, "no column|may not read")
             self.choice = [name for name in self.listed_names() or self.public_names() if name != "id"]
             self.sql("GRANT SELECT ON docs TO reader")
+
+    def answer(self, question):
+        """Hides each name that a secret has had in a change with these names."""
+        self.test.counts["answers"] += 1
+        names = [item.lstrip("?-") for item in question.split(",")[1:]]
+        alike = [schema for schema in self.schemas if list(schema.values()) == names]
+        secrets = {name for schema in alike for column, name in schema.items() if column.is_secret}
+        marked = ["-" * (name in secrets) + name for name in names]
+        self.answers.append(f"--earlier=docs=id,{','.join(marked)}")
 
     def run_printed(self, flags, said):
         if self.has_secrets and any(flag.endswith("=*") for flag in flags):
@@ -177,7 +180,6 @@ class Walk:
 
     def choose_again(self):
         self.choice = self.dice.choice(self.choices)
-        self.former_names.clear()
 
     def grant(self):
         columns = self.dice.choice(["", *(f"({', '.join(['id', *names])})" for names in [self.some_names(), self.public_names()])])
@@ -223,12 +225,11 @@ class Walk:
             self.rename(self.dice.choice(secrets), name)
 
     def mask(self):
-        """Gives the name of a secret to a shown column. As the reference demands, each waiting change has both columns."""
+        """Gives the name of a secret to a shown column."""
         if secrets := [column for column in self.columns if column.is_secret]:
             secret, masked = self.dice.choice(secrets), Column(f"c{next(self.numbers)}", is_secret=False)
             self.sql(f"ALTER TABLE docs ADD {masked.name} text; GRANT SELECT({masked.name}) ON docs TO reader")
             self.columns.append(masked)
-            self.recover()
             self.write()
             self.retype()
             self.drop(secret)

@@ -85,17 +85,18 @@ class MigrationTest(SlotTest):
         self.execute("ALTER TABLE events ADD secret text")
         self.install()
 
-    def test_column_renamed_while_running_keeps_arriving(self):
+    def test_renamed_column_stops_a_running_consumer(self):
         tail = self.tail(self.url, "--slot=mail", "--columns=body")
         tail.line()
         self.execute("ALTER TABLE events RENAME body TO text; INSERT INTO events VALUES(1, 'a', 'secret')")
-        self.assertEqual(tail.json("row"), ({"id": 1, "body": "a"},))
-        tail.says('is now called "text"')
+        tail.says('"body" was dropped, renamed or revoked')
+        tail.kill()
+        self.assertEqual(self.drain("--columns=text")[0]["row"], {"id": 1, "text": "a"})
 
     def test_backlog_from_before_a_rename_has_values(self):
         self.execute("INSERT INTO events VALUES(1, 'a', 'secret'); ALTER TABLE events RENAME body TO text")
         self.assertIn("body", self.refusal("--columns=events=body"))
-        self.assertEqual(self.drain("--columns=events=text")[0]["row"], {"id": 1, "text": "a"})
+        self.assertEqual(self.answer("--columns=events=text")[0]["row"], {"id": 1, "body": "a"})
 
     def test_reused_name_shows_no_hidden_value(self):
         self.execute("CREATE TABLE users(id integer PRIMARY KEY, twice integer GENERATED ALWAYS AS (id) STORED, a text, secret text, z text)")
@@ -103,18 +104,18 @@ class MigrationTest(SlotTest):
         self.install("users")
         self.execute("INSERT INTO users VALUES(1, DEFAULT, 'shown', 'secret')")
         self.execute("ALTER TABLE users RENAME a TO b; ALTER TABLE users RENAME z TO y; ALTER TABLE users RENAME secret TO z")
-        self.assertEqual(self.drain("--columns=b")[0]["row"], {"id": 1, "b": "shown"})
+        self.assertEqual(self.answer("--columns=b", hidden=["secret", "z"])[0]["row"], {"id": 1, "a": "shown"})
 
     def test_doubtful_rename_stops_before_its_change(self):
         self.execute("INSERT INTO events VALUES(1, 'a', 'b')")
         self.execute("ALTER TABLE events ADD later text; ALTER TABLE events RENAME secret TO text")
-        self.assertIn("text:=OLD_NAME", self.refusal("--columns=events=text"))
+        self.assertIn("?secret", self.refusal("--columns=events=text"))
         self.assertEqual(self.drain()[0]["row"], {"id": 1, "body": "a", "secret": "b"})
 
     def test_name_that_moves_on_is_not_silent(self):
         self.execute("INSERT INTO events VALUES(1, 'a', 'b')")
         self.execute("ALTER TABLE events RENAME secret TO text; ALTER TABLE events RENAME body TO secret; ALTER TABLE events ADD later text")
-        self.assertIn("text:=OLD_NAME", self.refusal("--columns=text"))
+        self.assertIn("?secret", self.refusal("--columns=text"))
 
     def test_install_accepts_an_edited_comment(self):
         for key, comment in enumerate(["ask Ada", json.dumps({**self.record(), "publication": 1})]):

@@ -11,8 +11,6 @@ pub(crate) struct KeyColumns {
     pub(crate) label: Label,
     pub(crate) table: String,
     pub(crate) columns: Vec<String>,
-    /// Each `COLUMN:=FORMER` of `--columns`. Without a former name, the column is new.
-    pub(crate) former_names: Vec<(String, Option<String>)>,
 }
 
 /// A value that a column must have. The name may start with a table and a dot.
@@ -81,7 +79,6 @@ pub(super) fn key(text: &str) -> Result<KeyColumns, String> {
         label,
         table,
         columns,
-        former_names: Vec::new(),
     })
 }
 
@@ -95,39 +92,15 @@ pub(super) fn shown(text: &str) -> Result<KeyColumns, &'static str> {
     })
 }
 
-/// Like [`shown`], but the table may be left out, and is then empty. After a table, a column may have a former name.
+/// Like [`shown`], but the table may be left out, and is then empty.
 pub(super) fn shown_or_bare(text: &str) -> Result<KeyColumns, &'static str> {
-    let label = Label::new("columns", text);
-    let Some((table, list)) = text.split_once('=') else {
-        return Ok(KeyColumns {
-            label,
-            table: String::new(),
-            ..shown(&format!("_={text}"))?
-        });
-    };
-    let unquote = |name: &str| name.trim().trim_matches('"').to_owned();
-    let mut columns = Vec::new();
-    let mut former_names = Vec::new();
-    for item in list.split(',') {
-        // A colon alone would not do, because names such as `name:en` exist.
-        match item
-            .split_once(":=")
-            .filter(|(_, former)| !former.contains('='))
-        {
-            Some((column, former)) => {
-                columns.push(column);
-                former_names.push((
-                    unquote(column),
-                    Some(unquote(former)).filter(|name| !name.is_empty()),
-                ));
-            }
-            None => columns.push(item),
-        }
+    if text.contains('=') {
+        return shown(text);
     }
     Ok(KeyColumns {
-        label,
-        former_names,
-        ..shown(&format!("{table}={}", columns.join(",")))?
+        label: Label::new("columns", text),
+        table: String::new(),
+        ..shown(&format!("_={text}"))?
     })
 }
 

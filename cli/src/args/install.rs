@@ -97,10 +97,8 @@ impl Install {
     fn complete_lists(&mut self) -> Result<(), &'static str> {
         for text in self.columns.take().unwrap_or_default() {
             let list = shown_or_bare(&text)?;
-            if list.table.is_empty() || !list.former_names.is_empty() {
-                return Err(
-                    "with --slot, write --columns TABLE=A,B or TABLE=*. Only the consumer takes former names",
-                );
+            if list.table.is_empty() {
+                return Err("with --slot, write --columns TABLE=A,B or TABLE=*");
             }
             self.lists.push(list);
         }

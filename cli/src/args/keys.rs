@@ -44,8 +44,7 @@ pub(crate) struct Keys {
     pub(crate) conditions: Vec<Condition>,
     /// Show only these columns and the primary key: users=id,name
     ///
-    /// May be repeated. With one table, `id,name` is enough. With --slot, users=email:=mail says what a column was called
-    /// in earlier changes, and users=email:= that it is new.
+    /// May be repeated. With one table, `id,name` is enough.
     #[arg(long, value_name = "TABLE=COLUMNS", value_parser = columns::shown_or_bare)]
     #[arg(help_heading = help::ROWS)]
     pub(crate) columns: Vec<KeyColumns>,
@@ -79,13 +78,6 @@ pub(crate) struct Keys {
 impl Keys {
     /// Gives `--columns` without a table the only one that the other flags name.
     pub(super) fn complete_columns(&mut self) -> Result<(), &'static str> {
-        if self
-            .columns
-            .iter()
-            .any(|flag| !flag.former_names.is_empty())
-        {
-            return Err("--columns: only --slot takes a former name, so leave out `:=`");
-        }
         let keyed = self.key_columns.iter().map(|flag| &flag.table);
         let tables = BTreeSet::from_iter(self.tables.iter().chain(keyed).map(|table| table.trim()));
         let only = tables

@@ -7,49 +7,33 @@ use super::postgres::{choose, explain, sql_name};
 use crate::args::KeyColumns;
 use crate::error::Error;
 
-pub(crate) struct SlotChoice<'a> {
-    /// Has the chosen columns.
-    pub(crate) watched: Watched,
-    /// The table, the column and the former name of each `COLUMN:=FORMER`.
-    pub(crate) former_names: Vec<(String, String, Option<&'a str>)>,
-}
-
-impl<'a> SlotChoice<'a> {
-    /// Applies the flags, whose names may have any case. The inner error may pass.
-    pub(crate) fn resolve(
-        connection: &str,
-        slot: &str,
-        flags: &'a [KeyColumns],
-    ) -> Result<Result<Self, PostgresError>, Error> {
-        let mut watched = choose(connection, &[])?;
-        let mut former_names = Vec::new();
-        for flag in flags {
-            let table = match table_or_only(connection, slot, &flag.table)? {
-                Ok(table) => table,
-                Err(error) => return Ok(Err(error)),
-            };
-            let slot = choose(connection, std::slice::from_ref(&table))?.slot(slot);
-            let known = match slot.and_then(|slot| slot.column_names()) {
-                Ok(known) => known,
-                Err(error) => return Ok(Err(error)),
-            };
-            let spell = |name: &String| {
-                find_column(&known, name, String::as_str)
-                    .unwrap_or(name)
-                    .clone()
-            };
-            let columns = Vec::from_iter(flag.columns.iter().map(spell));
-            let columns = Vec::from_iter(columns.iter().map(String::as_str));
-            watched = watched.table_columns(&table, &columns).map_err(explain)?;
-            for (column, former) in &flag.former_names {
-                former_names.push((table.clone(), spell(column), former.as_deref()));
-            }
-        }
-        Ok(Ok(Self {
-            watched,
-            former_names,
-        }))
+/// Applies the flags, whose names may have any case. The inner error may pass.
+pub(crate) fn choose_columns(
+    connection: &str,
+    slot: &str,
+    flags: &[KeyColumns],
+) -> Result<Result<Watched, PostgresError>, Error> {
+    let mut watched = choose(connection, &[])?;
+    for flag in flags {
+        let table = match table_or_only(connection, slot, &flag.table)? {
+            Ok(table) => table,
+            Err(error) => return Ok(Err(error)),
+        };
+        let slot = choose(connection, std::slice::from_ref(&table))?.slot(slot);
+        let known = match slot.and_then(|slot| slot.column_names()) {
+            Ok(known) => known,
+            Err(error) => return Ok(Err(error)),
+        };
+        let spell = |name: &String| {
+            find_column(&known, name, String::as_str)
+                .unwrap_or(name)
+                .clone()
+        };
+        let columns = Vec::from_iter(flag.columns.iter().map(spell));
+        let columns = Vec::from_iter(columns.iter().map(String::as_str));
+        watched = watched.table_columns(&table, &columns).map_err(explain)?;
     }
+    Ok(Ok(watched))
 }
 
 /// Replaces an empty name by that of the slot's only table. The inner error may pass.
@@ -58,9 +42,6 @@ fn table_or_only(
     name: &str,
     table: &str,
 ) -> Result<Result<String, PostgresError>, Error> {
-    if table.ends_with(':') {
-        return Err("--columns: a former name needs its table, as in users=email:=mail".into());
-    }
     if !table.is_empty() {
         return Ok(Ok(table.to_owned()));
     }

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use crate::args::typos::hide_secrets;
 use crate::args::{Follow, Keys, connection};
 use crate::database::postgres::{SLOT_IS_FOR_POSTGRES, explain};
-use crate::database::slot_choice::SlotChoice;
+use crate::database::slot_choice::choose_columns;
 use crate::error::Error;
 use crate::os::systemd;
 use crate::terminal::{notify, say};
@@ -32,6 +32,7 @@ pub(crate) struct SlotSource<'a> {
     name: &'a str,
     connection: &'a str,
     keys: &'a Keys,
+    earlier: &'a [String],
     wants_prev: bool,
     /// Replaces the default size of a load's pages.
     pub(crate) page_rows: Option<usize>,
@@ -85,6 +86,7 @@ impl<'a> SlotSource<'a> {
             name,
             connection: connection(&keys.source).ok_or(SLOT_IS_FOR_POSTGRES)?,
             keys,
+            earlier: &flags.earlier,
             wants_prev: flags.prev,
             page_rows: None,
             is_once,
@@ -173,13 +175,13 @@ impl<'a> SlotSource<'a> {
 
     /// Applies the flags. The inner error may pass.
     fn choose(&self) -> Result<Result<Slot, PostgresError>, Error> {
-        let choice = match SlotChoice::resolve(self.connection, self.name, &self.keys.columns)? {
-            Ok(choice) => choice,
+        let watched = match choose_columns(self.connection, self.name, &self.keys.columns)? {
+            Ok(watched) => watched,
             Err(error) => return Ok(Err(error)),
         };
-        let mut slot = choice.watched.slot(self.name).map_err(explain)?;
-        for (table, column, former) in choice.former_names {
-            slot = slot.former_name(&table, &column, former).map_err(explain)?;
+        let mut slot = watched.slot(self.name).map_err(explain)?;
+        for answer in self.earlier {
+            slot = slot.earlier(answer).map_err(explain)?;
         }
         let slot = self.page_rows.into_iter().fold(slot, Slot::page_rows);
         Ok(Ok(slot.prev_values(self.wants_prev)))

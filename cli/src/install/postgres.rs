@@ -6,7 +6,7 @@ use kvwatch_postgres::{Error as PostgresError, Mode, Report, SlotReport};
 
 use crate::args::{Install, Remove};
 use crate::database::postgres::{choose, explain};
-use crate::database::slot_choice::SlotChoice;
+use crate::database::slot_choice::choose_columns;
 use crate::error::Error;
 use crate::terminal::{print, say};
 
@@ -50,8 +50,7 @@ pub(super) fn install(connection: &str, args: &Install) -> Result<(), Error> {
 fn install_slot(connection: &str, name: &str, args: &Install) -> Result<(), Error> {
     let mut chosen = args.lists.clone();
     chosen.retain(|list| list.columns != ["*"]);
-    let choice = SlotChoice::resolve(connection, name, &chosen)?.map_err(explain)?;
-    let mut watched = choice.watched;
+    let mut watched = choose_columns(connection, name, &chosen)?.map_err(explain)?;
     for table in &args.tables {
         watched = watched.table(table.trim()).map_err(explain)?;
     }

@@ -13,8 +13,9 @@
 //!   reader      current rows, by the queries of a layout
 //!   shape       the key and the columns of events
 //!   rights      keeps the access to each table current
-//!   chosen      the chosen columns, across migrations
-//!   identity    today's column for each column of a change
+//!   proof       the names of a change that are shown
+//!   earlier     the user's answer where the catalog proves too little
+//!   chosen      the tables with chosen columns
 //!   access      the columns that the role may read
 //!   install     the publication, the slot, and the order of a load
 //!   fitness     the tables and servers that `install` accepts
@@ -38,11 +39,11 @@ mod consumer;
 mod cursor;
 mod decoder;
 mod difference;
+mod earlier;
 mod event;
 mod fingerprint;
 mod fitness;
 mod gap;
-mod identity;
 mod install;
 mod layout;
 mod lists;
@@ -50,6 +51,7 @@ mod load;
 mod monitor;
 mod outbox;
 mod outdated;
+mod proof;
 mod reader;
 mod record;
 mod renewal;
@@ -65,8 +67,8 @@ pub(crate) mod upkeep;
 
 use std::sync::Arc;
 
-use self::chosen::FormerName;
 pub use self::consumer::Consumer;
+use self::earlier::Answer;
 pub use self::event::SlotEvent;
 use self::install::Wishes;
 pub use self::monitor::{LoadProgress, SlotMonitor};
@@ -118,7 +120,7 @@ impl Slot {
             options: Options {
                 wants_prev: false,
                 page_rows: 10_000,
-                former_names: Vec::new(),
+                answers: Vec::new(),
                 first_numbers: Arc::default(),
                 stopped_at: Arc::default(),
             },
@@ -179,25 +181,17 @@ impl Slot {
         Ok(name)
     }
 
-    /// Says what a [chosen column](crate::Watched::table_columns) was called in earlier changes, or with `None` that it is new.
+    /// Says which columns to show of the changes that have exactly these names, as in `users=id,name,-ssn`.
     ///
-    /// Without this, a consumer stops before a change that lacks the column, unless the catalog proves either. A former name
-    /// needs the right to read all columns, unless it is the only vanished name in a place that the column can have had.
-    /// Call it for each name that the column has had.
+    /// After a migration, a consumer that hides columns may stop with [`Table`](Error::Table). That error prints this text after
+    /// `--earlier`, with a `?` before each name that may have meant a hidden column. Delete the `?` to show the name, or replace it by
+    /// `-` to drop its values. Call this for each such error, and remove the calls once the consumer has caught up.
     ///
     /// # Errors
-    /// [`Invalid`](Error::Invalid) if `table` is not the name of a table.
-    pub fn former_name(
-        mut self,
-        table: &str,
-        column: &str,
-        name: Option<&str>,
-    ) -> Result<Self, Error> {
-        self.options.former_names.push(FormerName {
-            table: self.plan.parse(table)?,
-            column: column.to_owned(),
-            name: name.map(str::to_owned),
-        });
+    /// [`Invalid`](Error::Invalid) if the text is malformed, still has a `?`, or contradicts an earlier call.
+    pub fn earlier(mut self, answer: &str) -> Result<Self, Error> {
+        let answer = Answer::parse(answer, &self.plan, &self.options.answers)?;
+        self.options.answers.push(answer);
         Ok(self)
     }
 

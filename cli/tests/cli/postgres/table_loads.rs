@@ -38,10 +38,19 @@ fn advised_loads(warnings: &str) -> Vec<&str> {
     names
 }
 
-/// Removes the former names from the value of a consumer's `--columns`.
-fn list_for(choice: &str) -> String {
-    let items = choice.split(',').filter_map(|item| item.split(":=").next());
-    Vec::from_iter(items).join(",")
+/// Replaces the former names in a sample's `--columns` by answers. Lines then have the names of their commits.
+fn replace_former_names(name: &str, expected: &mut Value) {
+    let words = match name {
+        "former_names" => {
+            expected["lines"][0]["row"] = json!({"id": 11, "title": "as title"});
+            expected["lines"][1]["row"] = json!({"id": 12, "heading": "as heading"});
+            "tail --columns docs=name,topic --earlier docs=id,title,-price --earlier docs=id,-price,heading \
+             --earlier docs=id,-price,name,topic"
+        }
+        "same_name" => "run --columns docs=title --earlier docs=id,title,-price -- cat",
+        _ => return,
+    };
+    expected["words"] = words.split(' ').collect();
 }
 
 fn check_slot(name: &str) {
@@ -49,7 +58,8 @@ fn check_slot(name: &str) {
     let Database {
         directory, slot, ..
     } = &database;
-    let expected = parse(&directory.read("expected.json"))[name].take();
+    let mut expected = parse(&directory.read("expected.json"))[name].take();
+    replace_former_names(name, &mut expected);
     // The scripts share variables, so they need one session.
     let mut script = directory.read("schema.sql");
     script.extend(
@@ -81,7 +91,7 @@ fn check_slot(name: &str) {
     // The sample's release had no lists.
     let has_choice = words.get(1) == Some(&"--columns");
     if has_choice {
-        database.run("install", &format!("--columns {}", list_for(words[2])));
+        database.run("install", &format!("--columns {}", words[2]));
     }
     let done = run(words[0], &format!("--once {}", words[1..].join(" ")));
     // The sample's release only warned of a table that needs a load.

@@ -80,15 +80,25 @@ impl Name {
 /// The name as a user would pass it.
 impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.join(|part| {
-            part.bytes()
-                .all(|it| matches!(it, b'a'..=b'z' | b'0'..=b'9' | b'_'))
-        }))
+        f.write_str(&self.join(needs_no_quotes))
     }
 }
 
+fn needs_no_quotes(name: &str) -> bool {
+    name.bytes()
+        .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_'))
+}
+
+/// Spells a name so that [`identifier`] reads it back.
+pub(crate) fn spell(name: &str) -> String {
+    if needs_no_quotes(name) {
+        return name.to_owned();
+    }
+    escape_identifier(name)
+}
+
 /// Takes one identifier from the start of `rest`.
-fn identifier(rest: &mut &str) -> Option<String> {
+pub(crate) fn identifier(rest: &mut &str) -> Option<String> {
     let mut name = String::new();
     if rest.starts_with('"') {
         while let Some(quoted) = rest.strip_prefix('"') {

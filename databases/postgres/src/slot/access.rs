@@ -1,7 +1,4 @@
 //! The columns of a table that a consumer may get. The stream itself ignores all rights.
-//!
-//! The stream names columns as they were at the change, and the catalog as they are now. Wherever any column is hidden,
-//! a column must therefore be readable now: by its position if that is certain, and else by its name.
 
 use postgres_protocol::escape::escape_literal;
 use serde::Deserialize;
@@ -19,8 +16,6 @@ use crate::error::Error;
 
 #[derive(Default, Deserialize)]
 pub(super) struct Access {
-    /// That of the table, or of its successor.
-    oid: Option<u32>,
     /// Whether the role may read every column that the table has ever had.
     reads_all: bool,
     has_row_security: bool,
@@ -43,15 +38,17 @@ pub(super) struct CurrentColumn {
     is_readable: bool,
     /// Whether the role has the right to it, whatever column lists say.
     is_granted: bool,
-    pub(super) is_generated: bool,
+    is_generated: bool,
     /// Whether the slot's publication has it in its list of columns, or has no list.
     pub(super) is_published: bool,
-    /// Whether its definition is older than all changes of the slot, which therefore know it by this name.
-    pub(super) is_settled: bool,
+    /// Whether new changes have it. From PostgreSQL 18 on, they have the stored generated columns too.
+    is_streamed: bool,
+    /// Whether it was last altered or granted before all changes of the slot, which therefore know it by this name.
+    is_settled: bool,
     /// Whether a column before it was ever dropped, or the table was replaced.
     may_have_moved: bool,
     /// Its place in the key.
-    pub(super) in_key: Option<usize>,
+    in_key: Option<usize>,
 }
 
 impl CurrentColumn {
@@ -179,41 +176,39 @@ impl Access {
         self.stored().filter(|column| column.is_published)
     }
 
-    /// Finds a column by its number, unless these are the rights to another table.
-    pub(super) fn column_at(&self, table: u32, number: u16) -> Option<&CurrentColumn> {
-        self.stored()
-            .find(|column| column.number == number && self.oid == Some(table))
-    }
-
     pub(super) fn hides_nothing(&self) -> bool {
         self.reads_all && self.stored().all(|column| column.is_readable)
     }
 
-    /// Whether a change has exactly the first of today's columns, and this one follows them.
-    pub(super) fn was_added_after(&self, column: &CurrentColumn, names: &[&str]) -> bool {
-        let mut today = self.published();
-        // Columns outside today's stream do not count, unless they may have taken the old name of this column.
-        let is_ignored = |name: &str| {
-            self.column(name).is_some_and(|other| {
-                if other.is_generated {
-                    other.number < column.number
-                } else {
-                    !other.is_published && other.is_settled
-                }
-            })
-        };
-        let mut then = names.iter().filter(|name| !is_ignored(name));
-        let is_prefix = then.all(|name| today.next().is_some_and(|other| other.name == *name));
-        !self.is_replaced && is_prefix && today.any(|later| later.number == column.number)
+    /// Whether a change with these `names` certainly has this column under today's name, or does not have it at all.
+    pub(super) fn proves(&self, column: &CurrentColumn, names: &[&str]) -> bool {
+        if self.is_replaced || column.is_settled {
+            return !self.is_replaced;
+        }
+        if !column.is_streamed {
+            return !names.contains(&&*column.name);
+        }
+        // Only a drop moves a column, and new columns come last. The earlier names must agree as well, because a wider column
+        // list or `DROP EXPRESSION` inserts a column into the stream, and the catalog keeps no trace of either.
+        let up_to_it = self
+            .columns
+            .iter()
+            .filter(|own| own.is_streamed && own.number <= column.number);
+        !self.has_drop_before(column) && up_to_it.zip(names).all(|(own, name)| own.name == *name)
     }
 
-    /// The columns that were altered or dropped since the slot's oldest change, with their numbers.
-    pub(super) fn unsettled(&self) -> impl Iterator<Item = (u16, Option<&CurrentColumn>)> {
-        let altered = self.columns.iter().filter(|column| !column.is_settled);
-        let dropped = self.dropped.iter().map(|number| (*number, None));
-        altered
-            .map(|column| (column.number, Some(column)))
-            .chain(dropped)
+    /// On PostgreSQL 15.20, a change of type renews the `xmin` of all later columns, so even an old drop can count.
+    pub(super) fn has_drop_before(&self, column: &CurrentColumn) -> bool {
+        self.dropped.iter().any(|number| *number < column.number)
+    }
+
+    /// Whether this column is generated, and its name has that meaning among the `names` of a change.
+    pub(super) fn is_generated_in(&self, column: &CurrentColumn, names: &[&str]) -> bool {
+        // After `RENAME a TO b`, a generated `a` may stand in for the old name. Earlier changes have the value of `b` as `a`.
+        let mut earlier = self.published().filter(|own| own.number < column.number);
+        column.is_generated
+            && column.is_streamed
+            && (column.is_settled || earlier.all(|own| names.contains(&&*own.name)))
     }
 
     /// Puts the flagged columns of a key into the order of today's key, if that has as many.
@@ -265,18 +260,20 @@ fn query(tables: &[Subject<'_>], slot: &SlotName) -> String {
     format!(
         "SELECT json_build_object('role', quote_ident(current_user), 'is_replaced', c.oid IS DISTINCT FROM wanted.id,
             'dropped', ARRAY(SELECT attnum FROM pg_attribute WHERE attrelid = c.oid AND attisdropped AND {is_recent}),
-            'oid', c.oid::int8, 'index', indexrelid::int8, 'has_primary_key', indisprimary IS TRUE, 'has_row_security', row_security_active(c.oid) IS TRUE,
+            'index', indexrelid::int8, 'has_primary_key', indisprimary IS TRUE, 'has_row_security', row_security_active(c.oid) IS TRUE,
             'reads_all', coalesce(has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE'),
                 pg_has_role('pg_read_all_data', 'USAGE')
                     OR (SELECT pg_has_role(pubowner, 'USAGE') FROM pg_publication WHERE pubname = '{publication}'), false),
             'columns', ARRAY(SELECT json_build_object('name', attname, 'number', attnum, 'is_generated', attgenerated <> '',
                     'is_settled', ({is_recent}) IS FALSE,
                     'is_granted', is_granted,
-                    'is_published', prattrs IS NULL OR attnum = ANY(prattrs::int2[]),
+                    'is_published', is_published,
+                    'is_streamed', is_published AND (attgenerated = '' OR attgenerated = 's' AND current_setting('server_version_num')::int >= 180000),
                     'may_have_moved', attnum <> row_number() OVER (ORDER BY attnum) OR c.oid <> wanted.id,
                     'in_key', array_position(key, attnum), 'is_readable', is_granted AND {unlisted_by} IS NULL)
                 FROM pg_attribute, LATERAL (SELECT has_column_privilege(attrelid, attnum, 'SELECT')
-                    AND has_schema_privilege(relnamespace, 'USAGE')) rights(is_granted)
+                    AND has_schema_privilege(relnamespace, 'USAGE'),
+                    prattrs IS NULL OR attnum = ANY(prattrs::int2[])) rights(is_granted, is_published)
                 WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum))
         FROM (VALUES {values}) wanted(nth, id, schema, name)
         LEFT JOIN pg_class c ON c.oid = coalesce((SELECT oid FROM pg_class WHERE oid = wanted.id), (SELECT t.oid FROM pg_class t

@@ -113,6 +113,10 @@ impl Decoder {
         table.shape.is_none().then_some(&table.relation.name)
     }
 
+    pub(super) fn name_mut(&mut self, oid: u32) -> Option<&mut Name> {
+        Some(&mut self.tables.get_mut(&oid)?.relation.name)
+    }
+
     pub(super) fn grant(&mut self, oid: u32, grant: &Grant<'_>) -> Result<(), Error> {
         let table = self.tables.get_mut(&oid).ok_or_else(Error::malformed)?;
         table.shape = Some(table.relation.shape(grant)?);

@@ -1,6 +1,5 @@
 //! The reasons for which a table needs a load, and the commands that help.
 
-use std::borrow::Borrow;
 use std::fmt::Display;
 
 use serde::{Deserialize, Serialize};
@@ -71,7 +70,7 @@ pub(super) fn load_flags(table: &Name, is_renamed: bool) -> String {
     format!(" --load {}", for_shell(table))
 }
 
-pub(super) fn columns_flag(table: &Name, items: &[impl Borrow<str>]) -> String {
+pub(super) fn columns_flag(table: &Name, items: &[&str]) -> String {
     let list = format!("{}={}", with_schema(table), items.join(","));
     format!("--columns {}", quote(list))
 }
@@ -81,7 +80,7 @@ pub(super) fn for_shell(table: &Name) -> String {
 }
 
 /// The owner's search path may lead to another table.
-fn with_schema(table: &Name) -> String {
+pub(super) fn with_schema(table: &Name) -> String {
     if table.schema == PUBLIC {
         format!("{PUBLIC}.{table}")
     } else {
@@ -89,7 +88,7 @@ fn with_schema(table: &Name) -> String {
     }
 }
 
-fn quote(word: String) -> String {
+pub(super) fn quote(word: String) -> String {
     let is_plain = |letter: char| letter.is_alphanumeric() || "_.,=".contains(letter);
     if word.chars().all(is_plain) {
         return word;

@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::access::{Access, Subject};
-use super::chosen::{ChosenColumn, ChosenTable, FirstNumbers, FormerName, find_chosen};
+use super::chosen::{ChosenTable, FirstNumbers, find_chosen};
+use super::earlier::Answer;
 use super::lists::Expected;
 use super::state::{Publication, SlotName};
 use crate::catalog::choice::Columns;
@@ -23,7 +24,9 @@ type Named<'a> = (&'a u32, &'a Name);
 pub(super) struct Grant<'a> {
     pub(super) access: &'a Access,
     pub(super) chosen: &'a Columns,
-    pub(super) named: &'a [ChosenColumn],
+    /// The chosen names that the table had when the consumer connected.
+    pub(super) required: &'a [String],
+    pub(super) answers: &'a [Answer],
     /// Whether the table was installed without a key.
     pub(super) is_keyless: bool,
 }
@@ -31,6 +34,7 @@ pub(super) struct Grant<'a> {
 pub(super) struct Rights {
     slot: SlotName,
     chosen: Vec<ChosenTable>,
+    answers: Vec<Answer>,
     first_numbers: FirstNumbers,
     members: BTreeMap<u32, Name>,
     /// The tables that have had changes, with their names in the stream.
@@ -50,14 +54,15 @@ impl Rights {
     pub(super) async fn check(
         db: &mut Connection,
         plan: &Plan,
-        former_names: &[FormerName],
+        answers: Vec<Answer>,
         first_numbers: FirstNumbers,
         publication: &Publication,
         slot: &SlotName,
     ) -> Result<Self, Error> {
         let rights = Self {
             slot: slot.clone(),
-            chosen: find_chosen(db, plan, former_names, publication, slot).await?,
+            chosen: find_chosen(db, plan, publication, slot).await?,
+            answers,
             first_numbers,
             members: names_in(publication),
             tables: BTreeMap::new(),
@@ -164,10 +169,12 @@ impl Rights {
             self.current.extend(oids.into_iter().zip(read));
         }
         let access = self.current.get(&oid).ok_or_else(Error::malformed)?;
+        let own = self.chosen.iter().find(|chosen| chosen.oids.contains(&oid));
         Ok(Grant {
             access,
             chosen: self.columns(oid, name),
-            named: self.chosen(oid, name).map_or(&[], |chosen| &chosen.named),
+            required: own.map_or(&[], |own| own.columns.required()),
+            answers: &self.answers,
             is_keyless: self.keyless.contains(&oid),
         })
     }

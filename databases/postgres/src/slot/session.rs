@@ -5,6 +5,7 @@
 //! shuts down, which would otherwise wait for the confirmation of each commit.
 
 mod rows;
+mod schemas;
 
 use std::convert::Infallible;
 use std::mem;
@@ -17,8 +18,9 @@ use postgres_protocol::message::frontend;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, sleep_until, timeout};
 
-use super::chosen::{FirstNumbers, FormerName};
+use super::chosen::FirstNumbers;
 use super::decoder::{Decoder, Described};
+use super::earlier::Answer;
 use super::event::SlotEvent;
 use super::load::{Load, Request};
 use super::monitor::{Metrics, SlotMonitor};
@@ -53,7 +55,7 @@ const FAREWELL: Duration = Duration::from_secs(2);
 pub(super) struct Options {
     pub(super) wants_prev: bool,
     pub(super) page_rows: usize,
-    pub(super) former_names: Vec<FormerName>,
+    pub(super) answers: Vec<Answer>,
     pub(super) first_numbers: FirstNumbers,
     /// The change at which an earlier consumer has stopped.
     pub(super) stopped_at: Arc<Mutex<Option<Described>>>,
@@ -75,6 +77,8 @@ pub(super) struct Session {
     state: State,
     /// Whether `state` was read after the last snapshot, and so shows the current transaction.
     is_state_current: bool,
+    /// The commits from this position on have the schema names of `state`.
+    schemas_since: u64,
     has_state: bool,
     load: Load,
     reader: Reader,
@@ -113,8 +117,9 @@ impl Session {
         if let Some(process) = slot.process {
             return Err(in_use(&name, process));
         }
-        let (names, numbers) = (&options.former_names, options.first_numbers);
-        let mut rights = Rights::check(&mut db, &plan, names, numbers, publication, &name).await?;
+        let (answers, numbers) = (options.answers, options.first_numbers);
+        let mut rights =
+            Rights::check(&mut db, &plan, answers, numbers, publication, &name).await?;
         // Each attempt would repeat the lines before the stop which a load or a transaction keeps unconfirmed.
         let stopped_at = options.stopped_at.lock().clone();
         if let Some(table) = stopped_at.filter(|table| table.commit >= slot.confirmed) {
@@ -141,6 +146,7 @@ impl Session {
             has_advanced: false,
             state,
             is_state_current: false,
+            schemas_since: number(&present)?,
             has_state,
             load: Load::new(position),
             reader: Reader::default(),
@@ -163,6 +169,7 @@ impl Session {
             reported: position,
             present: Some(number(&present)?),
         };
+        session.note_schemas(&[]).await?;
         session.check_loads().await?;
         Ok(session)
     }
@@ -253,7 +260,8 @@ impl Session {
             .send_modify(|metrics| metrics.retained_bytes = slot.retained_bytes);
         self.rights.expire(publication);
         self.decoder.forget_grants();
-        self.state = state;
+        let earlier = mem::replace(&mut self.state, state);
+        self.note_schemas(earlier.members()).await?;
         self.is_state_current = true;
         self.check_loads().await
     }
@@ -328,11 +336,7 @@ impl Session {
         self.has_advanced = true;
         let size = data.0.len();
         match Message::parse(data, false)?.0 {
-            Message::Begin(begin) => {
-                self.decoder.begin(begin);
-                self.is_in_transaction = true;
-                self.wait_until_visible(begin.xid).await?;
-            }
+            Message::Begin(begin) => self.begin_transaction(begin).await?,
             Message::Commit { end, .. } => self.end_transaction(end).await?,
             Message::Change(change) => {
                 let oid = change.oid;
@@ -356,8 +360,10 @@ impl Session {
                 }
             }
             Message::Relation(relation) => {
+                let oid = relation.oid;
                 self.decoder.add_relation(&relation);
-                self.rights.note_description(relation.oid);
+                self.rights.note_description(oid);
+                self.check_description(oid).await?;
             }
             Message::Type { oid, builtin } => self.decoder.add_type(oid, builtin),
             Message::Emitted {
@@ -372,6 +378,16 @@ impl Session {
             _ => return Err(Error::malformed()),
         }
         Ok(None)
+    }
+
+    async fn begin_transaction(&mut self, begin: Begin) -> Result<(), Error> {
+        let previous = self.decoder.transaction.commit;
+        self.decoder.begin(begin);
+        self.is_in_transaction = true;
+        if previous < self.schemas_since {
+            self.correct_schemas();
+        }
+        self.wait_until_visible(begin.xid).await
     }
 
     async fn end_transaction(&mut self, end: u64) -> Result<(), Error> {

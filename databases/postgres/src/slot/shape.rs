@@ -3,9 +3,7 @@
 use kvwatch_rows::encoding::{CellRef, print_column, table_prefix, write_cell};
 use serde::Deserialize;
 
-use super::chosen::Place;
-use super::difference::columns_flag;
-use super::identity::{Doubts, Identity, identify};
+use super::proof::Verdict;
 use super::rights::Grant;
 use crate::catalog::name::Name;
 use crate::encode::convert;
@@ -66,16 +64,14 @@ impl Relation {
         let flagged =
             Vec::from_iter((0..names.len()).filter(|position| self.columns[*position].is_flagged));
         let todays_key = access.find_key(&names);
-        let (identities, doubts) = self.identify(grant, &names);
         let key = if self.identity == b'f' || flagged.is_empty() {
             todays_key.clone()
         } else {
             Some(access.order_key(flagged))
         };
-        access.require_key(
-            &self.name,
-            key.iter().flatten().map(|position| names[*position]),
-        )?;
+        let key_names = key.iter().flatten().map(|position| names[*position]);
+        let is_hidden = |name: &&str| self.judge(grant, &names, name) == Verdict::Hidden;
+        access.require_key(&self.name, key_names.filter(is_hidden))?;
         if self.identity == b'i' && access.has_primary_key && key != todays_key {
             warn_once(&format!(
                 "the keys of table {0} have the columns of its replica identity, and not those of its primary key: to get \
@@ -83,22 +79,13 @@ impl Relation {
                 self.name
             ));
         }
-        // The rights to a dropped column are gone. Passing its value may leak, and leaving it out may lose a value.
-        if grant.named.is_empty() && !access.hides_nothing() && !doubts.is_empty() {
-            return Err(self.ask_for_names(grant, &names, |number| doubts.contains_key(&number)));
-        }
-        let mut shown = self.place_chosen(grant, &names, &identities, &doubts)?;
-        let mut others = self.shown_by_name(grant, &names, &identities, todays_key.as_deref());
-        others.retain(|position| shown.iter().all(|(placed, _)| placed != position));
-        shown.extend(others.iter().map(|position| (*position, names[*position])));
-        shown.sort_unstable();
-        let mut positions = Vec::from_iter(shown.iter().map(|(position, _)| *position));
-        positions.dedup();
-        let (key, key_kind) = self.require_shown_key(key, grant, &positions)?;
-        let shown = shown.into_iter().map(|(position, name)| Shown {
+        self.check_chosen(grant)?;
+        let shown = self.find_shown(grant, &names)?;
+        let (key, key_kind) = self.require_shown_key(key, grant, &shown)?;
+        let shown = shown.into_iter().map(|position| Shown {
             position,
-            name: name.to_owned(),
-            json_name: serde_json::Value::from(name).to_string(),
+            name: names[position].to_owned(),
+            json_name: serde_json::Value::from(names[position]).to_string(),
         });
         Ok(Shape {
             prefix: table_prefix(&self.name.in_keys()),
@@ -109,137 +96,24 @@ impl Relation {
         })
     }
 
-    fn identify<'a>(&self, grant: &Grant<'a>, names: &[&str]) -> (Vec<Identity<'a>>, Doubts) {
-        if !self.is_current {
-            return identify(grant.access, grant.chosen, names);
-        }
-        let current = |name: &&str| {
-            let column = grant.access.column(name);
-            column.map_or(Identity::ByName, Identity::Certain)
-        };
-        (names.iter().map(current).collect(), Doubts::new())
-    }
-
-    fn shown_by_name(
-        &self,
-        grant: &Grant<'_>,
-        names: &[&str],
-        identities: &[Identity<'_>],
-        todays_key: Option<&[usize]>,
-    ) -> Vec<usize> {
-        let Grant { access, chosen, .. } = grant;
-        // A choice cannot hide today's primary key. Under another name, a column must have been that key then.
-        let is_chosen = |position: &usize| {
-            let was_primary = self.identity == b'd' && self.columns[*position].is_flagged;
-            let is_primary =
-                access.has_primary_key && todays_key.is_some_and(|key| key.contains(position));
-            let is_placed = grant
-                .named
-                .iter()
-                .any(|column| column.name == names[*position]);
-            (chosen.contains(names[*position]) && !is_placed)
-                || (is_primary && (was_primary || access.has_column(names[*position])))
-        };
-        let is_readable = |position: &usize| {
-            identities[*position].is_readable(names[*position], access).unwrap_or_else(|| {
-                warn_once(&format!(
-                    "earlier changes of table {} come without column {:?}: it may have been dropped or renamed, and the role may not read all columns",
-                    self.name, names[*position]
-                ));
-                false
-            })
-        };
-        (0..names.len())
-            .filter(is_chosen)
-            .filter(is_readable)
-            .collect()
-    }
-
-    /// Finds the chosen columns. Their values keep the names that the user has chosen.
-    fn place_chosen<'g>(
-        &self,
-        grant: &Grant<'g>,
-        names: &[&str],
-        identities: &[Identity<'_>],
-        doubts: &Doubts,
-    ) -> Result<Vec<(usize, &'g str)>, Error> {
-        let mut places = Vec::new();
-        for column in grant.named {
-            let name = &*column.name;
-            if let Some(today) = grant
-                .access
-                .column_at(column.table, column.number)
-                .filter(|today| today.name != name)
-            {
-                warn_once(&format!(
-                    "column {name:?} of table {} is now called {:?}: change --columns, because the next connection needs that name. \
-                     Until that restart, rows have the old name, so order no load before it",
-                    self.name, today.name
-                ));
-            }
-            if grant
-                .access
-                .column(name)
-                .is_some_and(|today| !today.is_published)
-            {
+    /// Fails if a chosen column has gone since the consumer connected. Continuing without it would lose its values.
+    fn check_chosen(&self, grant: &Grant<'_>) -> Result<(), Error> {
+        for name in grant.required {
+            let Some(column) = grant.access.column(name).filter(|column| column.is_shown()) else {
+                return Err(self.unfit(format!(
+                    "the chosen column {name:?} was dropped, renamed or revoked: restart the consumer with today's names in \
+                     --columns, or grant the column again"
+                )));
+            };
+            if !column.is_published {
                 warn_once(&format!(
                     "new changes of table {} lack the chosen column {name:?}: add it to the column list of the slot's publication, and then \
                      install the slot again",
                     self.name
                 ));
             }
-            match column.find(grant.access, grant.named, names, identities, doubts) {
-                Place::At(position) => places.push((position, name)),
-                Place::New => {}
-                Place::Revoked => warn_once(&format!(
-                    "changes of table {} come without the chosen column {name:?}: the role may no longer read it",
-                    self.name
-                )),
-                Place::Hidden => return Err(self.unfit(format!(
-                    "the role may not read the column that would give the chosen column {name:?} its value in the next change. If that column was renamed or dropped, and its values are no secret, consume the change as a role that may read all columns, with --columns for each table that has secrets. \
-                     To deliver all waiting changes without that value, write `{name}:=` in --columns in place of the former name, or leave {name:?} out if it was dropped. On a slot with a state, then load the table"
-                ))),
-                Place::Dropped => return Err(self.unfit(format!(
-                    "the chosen column {name:?} was dropped: in the list of --columns, leave it out, or replace it by `SUCCESSOR:={name}`"
-                ))),
-                Place::Contested => return Err(self.unfit(format!(
-                    "its next change has several names of the chosen column {name:?} among {names:?}. In the list of --columns, leave the \
-                     column out, or remove the former names that no longer apply. `{name}:={name}` prefers that name, whose value may be a \
-                     hidden column's"
-                ))),
-                Place::Unknown => {
-                    let today = grant.access.column(name).map_or(column.number, |today| today.number);
-                    return Err(self.ask_for_names(grant, names, |number| number == today || doubts.contains_key(&number)));
-                }
-            }
         }
-        Ok(places)
-    }
-
-    /// Asks for the former names of all unclear columns at once. The message guesses none, because a namesake may be a secret.
-    fn ask_for_names(
-        &self,
-        grant: &Grant<'_>,
-        names: &[&str],
-        is_unclear: impl Fn(u16) -> bool,
-    ) -> Error {
-        let mut items = Vec::new();
-        for column in grant.access.stored() {
-            let is_shown = grant.access.shows(column, grant.chosen);
-            // A column that the change lacks could cause the next stop.
-            if is_unclear(column.number) || (is_shown && !names.contains(&&*column.name)) {
-                items.push(format!("{}:=OLD_NAME", column.name));
-            } else if is_shown {
-                items.push(column.name.clone());
-            }
-        }
-        self.unfit(format!(
-            "its next change has the columns {names:?}, and a migration has left it unclear which of them to show. Give the consumer \
-             `{}`. Replace each OLD_NAME by the name under which that change has the column's value, even if it is the same, or by \
-             nothing if the column is new. If a secret had the column's name and the consumer still stops, leave the column out until \
-             the consumer has caught up. Keep the former names that earlier changes have needed",
-            columns_flag(&self.name, &items)
-        ))
+        Ok(())
     }
 
     fn require_shown_key(
@@ -261,7 +135,7 @@ impl Relation {
         };
         if let Some(hidden) = key.iter().find(|position| !shown.contains(position)) {
             return Err(self.unfit(format!(
-                "the key of its earlier changes has column {:?}, which is hidden now: choose it too, or consume those without a choice of columns, \
+                "the key of its earlier changes has column {:?}, which is hidden now: choose it too, show it in --earlier, or consume those without a choice of columns, \
                  as a role that may read all of them. If the table has a list, clear it for that run with `install --columns 'TABLE=*'`",
                 self.columns[*hidden].name
             )));

@@ -134,7 +134,7 @@ pub(super) struct Member {
     /// The oid of its row in `pg_publication_rel`.
     pub(super) membership: u32,
     pub(super) oid: u32,
-    schema: String,
+    pub(super) schema: String,
     table: String,
     pub(super) partitions: Vec<u32>,
     /// A partition whose changes are not logged, or lack their key.

@@ -1,6 +1,8 @@
 //! Listing and removing slots.
 //!
-//! A publication is older than its slot, and outlasts it. In between, it is only altered.
+//! The server looks up the publication as of each change, and before PostgreSQL 18 fails for good at a change that had none.
+//! The publication is therefore created before its slot, and dropped only with it or after it. While the slot exists, the
+//! publication may be altered, but never dropped and created again.
 
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 
@@ -24,7 +26,7 @@ use crate::upkeep::{LOCK_TIMEOUT, publication_options};
 pub struct SlotReport {
     /// The name on the server.
     pub name: String,
-    /// The names of its tables in keys.
+    /// The names of its tables, spelled as in the keys of events.
     pub tables: Vec<String>,
     /// The size of the log that the server keeps for it.
     pub retained_bytes: u64,
@@ -32,7 +34,7 @@ pub struct SlotReport {
     pub is_limited: bool,
     /// Whether a consumer is connected.
     pub is_consumed: bool,
-    /// The error that any consumer would get, or that waiting changes of a dropped table may cause.
+    /// An error that every consumer would get, or that a consumer may get at the waiting changes of a dropped table.
     pub error: Option<Error>,
     /// The size of the retained log beyond which the slot is lost.
     pub allowed_bytes: Option<u64>,
@@ -50,7 +52,7 @@ pub(crate) async fn list(plan: Plan) -> Result<Vec<SlotReport>, Error> {
         let members = state.members().iter();
         let mut warnings = standby::warnings(&mut db, &name).await?;
         let complete = state.require_complete(&name);
-        // The repair of a gap loads all tables, and `install` refuses a single load before it.
+        // If the slot has missed changes, advise no load of a single table: `install` would refuse it, and the repair loads all tables.
         let mut remedies = Vec::new();
         if complete.is_ok() {
             remedies = outdated::find(&state, &name);
@@ -90,12 +92,14 @@ async fn find_dropped(
         .iter()
         .flat_map(|record| &record.departed)
     {
-        // A consumer that has stopped at such a change does not stream.
+        // Skip the table if its changes are confirmed, or if a consumer is connected: a consumer that has stopped at such
+        // a change disconnects.
         if slot.confirmed >= *left_at || slot.process.is_some() {
             continue;
         }
         let name = Name::parse(table, PUBLIC)?;
-        // A consumer's role may read the remaining tables, unlike that of a standby. Amazon RDS grants replication through a role.
+        // Find the roles that may be consumers, and would stop. A standby's role may replicate too, but cannot read the
+        // remaining tables. Amazon RDS grants replication through membership in a role.
         let sql = format!(
             "{PREAMBLE} SELECT string_agg(quote_ident(rolname), ', ') FROM pg_roles r
             WHERE rolcanlogin AND (rolreplication OR pg_has_role(r.oid, to_regrole('rds_replication'), 'MEMBER'))
@@ -143,7 +147,7 @@ pub(super) async fn remove(plan: Plan, name: SlotName) -> Result<bool, Error> {
         state.require_record(&name)?;
         let gap = state.publication.as_ref().and_then(Publication::gap);
         if has_state && gap.is_some() {
-            // Only `install` may accept this gap, because it orders a load.
+            // Writing the record below would erase the gap. With a state, only `install` may do that, because it also orders a load.
             state.require_complete(&name)?;
         }
     }
@@ -171,7 +175,8 @@ pub(super) async fn remove(plan: Plan, name: SlotName) -> Result<bool, Error> {
     }
     db.execute(&format!("{BEGIN} {PREAMBLE} {LOCK_TIMEOUT}"))
         .await?;
-    // The record of an earlier release lacks the oids, which tie the waiting changes of a leaving table to its former name.
+    // Write the record while the table is still a member, because the record of an earlier release lacks the tables' oids.
+    // A consumer needs the oid to find the `--columns` for the waiting changes of a table that was renamed before it left.
     Record::write(&mut db, &name.publication(), None).await?;
     db.execute(&format!(
         "ALTER PUBLICATION {} DROP TABLE {leaving}",
@@ -190,7 +195,8 @@ pub(super) async fn remove(plan: Plan, name: SlotName) -> Result<bool, Error> {
     Ok(true)
 }
 
-/// With two roles, the one that may replicate comes first.
+/// Drops the publication and the slot. If no role may drop both, the error tells the user to drop the slot first, as the role
+/// that may replicate, and then to remove the publication as its owner.
 async fn remove_whole(
     db: &mut Connection,
     name: &SlotName,
@@ -216,19 +222,19 @@ async fn remove_whole(
     })
 }
 
-/// Gives the publication our options again, unless the application could then no longer update or delete.
+/// Restores the options that a slot needs in its publication. Fails if the application could then no longer update or delete.
 pub(super) async fn restore_options(
     db: &mut Connection,
     name: &SlotName,
     members: &[Member],
 ) -> Result<(), Error> {
-    // A failure of the planning undoes the statement.
-    let trial = |member: &Member| format!("; EXPLAIN DELETE FROM {}", member.name().sql());
+    // Planning a delete fails if the new options leave a table without a usable replica identity. That rolls back the `ALTER`.
+    let plan_delete = |member: &Member| format!("; EXPLAIN DELETE FROM {}", member.name().sql());
     let sql = format!(
         "{PREAMBLE} {LOCK_TIMEOUT} ALTER PUBLICATION {} SET (publish = 'insert, update, delete, truncate', {}){}",
         name.publication(),
         publication_options(db),
-        String::from_iter(members.iter().map(trial))
+        String::from_iter(members.iter().map(plan_delete))
     );
     db.execute(&sql).await
 }

@@ -1,29 +1,23 @@
 use serde_json::json;
 
 use super::super::access::Access;
-use super::super::chosen::{ChosenColumn, Place};
-use super::super::identity::identify;
 use super::*;
 use crate::catalog::choice::Columns;
 use crate::connection::fields::Fields;
 use crate::pgoutput::Message;
 
-/// The rights to a table with these columns. `-` is one that was dropped, and `secret` is hidden.
-fn access(names: &str) -> Access {
-    let (dropped, columns): (Vec<_>, Vec<_>) = (1..)
-        .zip(names.split(' '))
-        .partition(|(_, name)| *name == "-");
-    let columns = Vec::from_iter(columns.iter().map(|(number, name)| {
+/// The rights to `t(id, body, secret)`, whose last column is hidden.
+fn access() -> Access {
+    let columns = (1..).zip(["id", "body", "secret"]).map(|(number, name)| {
         json!({
-            "name": name, "number": number, "is_readable": *name != "secret", "is_generated": *name == "generated",
-            "is_settled": matches!(*name, "id" | "body" | "unlisted"), "is_published": *name != "unlisted",
-            "is_granted": *name != "secret", "may_have_moved": false, "in_key": (*name == "id").then_some(1),
+            "name": name, "number": number, "is_readable": name != "secret", "is_generated": false,
+            "is_settled": true, "is_published": true, "is_streamed": true,
+            "is_granted": name != "secret", "may_have_moved": false, "in_key": (name == "id").then_some(1),
         })
-    }));
-    let dropped = Vec::from_iter(dropped.iter().map(|(number, _)| *number));
+    });
     let access = json!({
         "reads_all": false, "has_row_security": false, "has_primary_key": true, "index": 1, "role": "app",
-        "oid": 1, "is_replaced": false, "columns": columns, "dropped": dropped,
+        "is_replaced": false, "columns": Vec::from_iter(columns), "dropped": [],
     });
     serde_json::from_value(access).unwrap()
 }
@@ -54,11 +48,12 @@ fn change(kind: u8, tuples: &str) -> Vec<u8> {
 }
 
 fn decode(messages: &[Vec<u8>]) -> Result<Vec<String>, Error> {
-    let access = access("id body secret");
+    let access = access();
     let grant = Grant {
         access: &access,
         chosen: &Columns::All,
-        named: &[],
+        required: &[],
+        answers: &[],
         is_keyless: false,
     };
     let mut decoder = Decoder::new(true);
@@ -120,49 +115,6 @@ fn partitions_decide_about_old_rows() {
         decode(&messages).unwrap(),
         ["t/a - {id:a,body:null}", "t/a - -", "t/a - {id:a,body:x}"]
     );
-}
-
-#[test]
-fn renamed_column_is_found_or_reported() {
-    let chosen = ChosenColumn {
-        name: "chosen".to_owned(),
-        table: 1,
-        number: 2,
-        former_names: Vec::new(),
-    };
-    for (today, streamed, place) in [
-        ("id chosen", "id old", Place::At(1)),
-        ("id new", "id new", Place::At(1)),
-        ("id secret", "id secret", Place::Revoked),
-        ("id chosen", "id", Place::New),
-        ("id added chosen", "id", Place::New),
-        ("id unlisted generated body chosen", "id body", Place::New),
-        ("id generated body chosen", "id generated body", Place::New),
-        ("id -", "id", Place::Dropped),
-        ("id - body chosen", "id gone body", Place::Unknown),
-        ("id - chosen", "id gone", Place::Unknown),
-        ("id - chosen", "id gone old", Place::At(2)),
-        ("id chosen old", "id old", Place::Unknown),
-        ("id chosen body added", "id old body", Place::At(1)),
-        ("id chosen -", "id hidden", Place::Unknown),
-        ("id unlisted chosen secret", "id old hidden", Place::At(1)),
-        ("id chosen body -", "id old body gone", Place::At(1)),
-        ("id reused -", "id old reused", Place::At(1)),
-        (
-            "id unlisted chosen reused new",
-            "id old hidden reused",
-            Place::At(1),
-        ),
-    ] {
-        let names = Vec::from_iter(streamed.split(' '));
-        let access = access(today);
-        let (identities, doubts) = identify(&access, &Columns::All, &names);
-        assert_eq!(
-            chosen.find(&access, &[], &names, &identities, &doubts),
-            place,
-            "{today} / {streamed}"
-        );
-    }
 }
 
 #[test]

@@ -1,0 +1,136 @@
+//! The columns of a change that a consumer shows.
+//!
+//! A change has the names of its commit, and the catalog has today's names and rights. **A consumer that hides columns shows a
+//! name only if the catalog [proves](super::access::Access::proves) that it means a shown column.** If a shown column may be
+//! behind an unproven name, the consumer stops until the user gives an [`Answer`](super::earlier::Answer) for that list of names.
+//!
+//! Any guess would leak or lose a value: `DROP ssn, ADD ssn` after a change leaves the same names and the same catalog as
+//! `DROP x, ADD ssn` before it.
+
+use super::access::CurrentColumn;
+use super::difference::{quote, with_schema};
+use super::rights::Grant;
+use super::shape::Relation;
+use crate::catalog::name::spell;
+use crate::error::Error;
+use crate::warning::warn_once;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Shown,
+    Hidden,
+    Unproven,
+}
+
+impl Relation {
+    /// Says what the catalog proves about one of the relation's `names`.
+    pub(super) fn judge(&self, grant: &Grant<'_>, names: &[&str], name: &str) -> Verdict {
+        let Grant { access, chosen, .. } = grant;
+        match access.column(name) {
+            Some(column) if access.is_generated_in(column, names) => Verdict::Hidden,
+            _ if access.shows_all(chosen) => Verdict::Shown,
+            // The catalog has nothing left of a dropped table, so names decide, with the rights to its successor.
+            Some(column) if access.is_replaced && access.shows(column, chosen) => Verdict::Shown,
+            Some(column) if access.is_replaced && !column.is_shown() => Verdict::Hidden,
+            None if access.is_replaced && access.hides_nothing() && chosen.contains(name) => {
+                Verdict::Shown
+            }
+            Some(column) if self.is_current || access.proves(column, names) => {
+                if access.shows(column, chosen) {
+                    Verdict::Shown
+                } else {
+                    Verdict::Hidden
+                }
+            }
+            _ => Verdict::Unproven,
+        }
+    }
+
+    /// Returns the positions of the shown names, or the question for the user.
+    pub(super) fn find_shown(
+        &self,
+        grant: &Grant<'_>,
+        names: &[&str],
+    ) -> Result<Vec<usize>, Error> {
+        let Grant { access, chosen, .. } = grant;
+        let verdicts = Vec::from_iter(names.iter().map(|name| self.judge(grant, names, name)));
+        let may_have_other_name = |column: &&CurrentColumn| {
+            if access.is_replaced {
+                chosen.required().contains(&column.name) && !names.contains(&&*column.name)
+            } else {
+                access.shows(column, chosen) && !access.proves(column, names)
+            }
+        };
+        let unclear = access.stored().find(may_have_other_name);
+        let mut answer = None;
+        if let Some(column) = unclear.filter(|_| verdicts.contains(&Verdict::Unproven)) {
+            let mut answers = grant.answers.iter();
+            let own = answers.find(|answer| answer.is_for(&self.name, names));
+            answer = Some(own.ok_or_else(|| self.ask(grant, column, names, &verdicts))?);
+        }
+        let mut shown = Vec::new();
+        for (position, name) in names.iter().enumerate() {
+            let today = access.column(name);
+            let mark = answer.map(|answer| answer.is_shown[position]);
+            let loss = match (verdicts[position], mark) {
+                // An answer cannot overrule the catalog, because a right may have been revoked since it was written.
+                (Verdict::Hidden, _) => continue,
+                (Verdict::Shown, None) | (_, Some(true)) => {
+                    shown.push(position);
+                    continue;
+                }
+                (_, Some(false)) if today.is_some_and(|column| access.shows(column, chosen)) => {
+                    "--earlier hides it. If you keep a copy, load the table once the consumer runs without that flag"
+                }
+                // Without a question, each shown column is accounted for.
+                (_, None) if today.is_none() && chosen.contains(name) => {
+                    "it was dropped, or is hidden under another name"
+                }
+                _ => continue,
+            };
+            warn_once(&format!(
+                "changes of table {} come without column {name:?}: {loss}",
+                self.name
+            ));
+        }
+        Ok(shown)
+    }
+
+    fn ask(
+        &self,
+        grant: &Grant<'_>,
+        unclear: &CurrentColumn,
+        names: &[&str],
+        verdicts: &[Verdict],
+    ) -> Error {
+        let name = &unclear.name;
+        let migration = if grant.access.is_replaced {
+            format!("replaced the table, and renamed a column to {name:?}")
+        } else if grant.access.has_drop_before(unclear) {
+            format!("dropped one column, and given the name {name:?} to another")
+        } else {
+            format!("renamed column {name:?}, or a column before it")
+        };
+        let items = names
+            .iter()
+            .zip(verdicts)
+            .map(|(name, verdict)| match verdict {
+                Verdict::Shown => spell(name),
+                Verdict::Hidden => format!("-{}", spell(name)),
+                Verdict::Unproven => format!("?{}", spell(name)),
+            });
+        let list = format!(
+            "{}={}",
+            with_schema(&self.name),
+            Vec::from_iter(items).join(",")
+        );
+        self.unfit(format!(
+            "a migration may have {migration}, so a name in the next change may mean a hidden column. Restart the consumer with `--earlier {}`, \
+             beside any other --earlier. First check in your migrations which columns have had each name with a `?`. If none \
+             was a secret, delete the `?`. Otherwise replace it by `-`, which also drops that name's values from all changes \
+             with exactly these names. Remove the flag once the consumer has caught up: if it is still needed, the consumer \
+             stops again, and loses nothing",
+            quote(list)
+        ))
+    }
+}
