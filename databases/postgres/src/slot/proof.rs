@@ -10,8 +10,7 @@
 use super::access::CurrentColumn;
 use super::difference::{quote, with_schema};
 use super::rights::Grant;
-use super::shape::Relation;
-use crate::catalog::name::spell;
+use crate::catalog::name::{Name, spell};
 use crate::error::Error;
 use crate::warning::warn_once;
 
@@ -22,12 +21,21 @@ pub(super) enum Verdict {
     Unproven,
 }
 
-impl Relation {
-    /// Says what the catalog proves about one of the relation's `names`.
-    pub(super) fn judge(&self, grant: &Grant<'_>, names: &[&str], name: &str) -> Verdict {
-        let Grant { access, chosen, .. } = grant;
+/// The names of a change's columns, and all that decides about them.
+pub(super) struct Proof<'a> {
+    pub(super) table: &'a Name,
+    pub(super) names: &'a [&'a str],
+    /// Whether the names are from today's catalog, as those of a load's rows are.
+    pub(super) is_current: bool,
+    pub(super) grant: &'a Grant<'a>,
+}
+
+impl Proof<'_> {
+    /// Says what the catalog proves about one of the names.
+    pub(super) fn judge(&self, name: &str) -> Verdict {
+        let Grant { access, chosen, .. } = self.grant;
         match access.column(name) {
-            Some(column) if access.is_generated_in(column, names) => Verdict::Hidden,
+            Some(column) if access.is_generated_in(column, self.names) => Verdict::Hidden,
             _ if access.shows_all(chosen) => Verdict::Shown,
             // The catalog has nothing left of a dropped table, so names decide, with the rights to its successor.
             Some(column) if access.is_replaced && access.shows(column, chosen) => Verdict::Shown,
@@ -35,7 +43,7 @@ impl Relation {
             None if access.is_replaced && access.hides_nothing() && chosen.contains(name) => {
                 Verdict::Shown
             }
-            Some(column) if self.is_current || access.proves(column, names) => {
+            Some(column) if self.is_current || access.proves(column, self.names) => {
                 if access.shows(column, chosen) {
                     Verdict::Shown
                 } else {
@@ -47,13 +55,10 @@ impl Relation {
     }
 
     /// Returns the positions of the shown names, or the question for the user.
-    pub(super) fn find_shown(
-        &self,
-        grant: &Grant<'_>,
-        names: &[&str],
-    ) -> Result<Vec<usize>, Error> {
+    pub(super) fn find_shown(&self) -> Result<Vec<usize>, Error> {
+        let Self { names, grant, .. } = *self;
         let Grant { access, chosen, .. } = grant;
-        let verdicts = Vec::from_iter(names.iter().map(|name| self.judge(grant, names, name)));
+        let verdicts = Vec::from_iter(names.iter().map(|name| self.judge(name)));
         let may_have_other_name = |column: &&CurrentColumn| {
             if access.is_replaced {
                 chosen.required().contains(&column.name) && !names.contains(&&*column.name)
@@ -65,8 +70,8 @@ impl Relation {
         let mut answer = None;
         if let Some(column) = unclear.filter(|_| verdicts.contains(&Verdict::Unproven)) {
             let mut answers = grant.answers.iter();
-            let own = answers.find(|answer| answer.is_for(&self.name, names));
-            answer = Some(own.ok_or_else(|| self.ask(grant, column, names, &verdicts))?);
+            let own = answers.find(|answer| answer.is_for(self.table, names));
+            answer = Some(own.ok_or_else(|| self.ask(column))?);
         }
         let mut shown = Vec::new();
         for (position, name) in names.iter().enumerate() {
@@ -90,47 +95,36 @@ impl Relation {
             };
             warn_once(&format!(
                 "changes of table {} come without column {name:?}: {loss}",
-                self.name
+                self.table
             ));
         }
         Ok(shown)
     }
 
-    fn ask(
-        &self,
-        grant: &Grant<'_>,
-        unclear: &CurrentColumn,
-        names: &[&str],
-        verdicts: &[Verdict],
-    ) -> Error {
+    fn ask(&self, unclear: &CurrentColumn) -> Error {
         let name = &unclear.name;
-        let migration = if grant.access.is_replaced {
+        let migration = if self.grant.access.is_replaced {
             format!("replaced the table, and renamed a column to {name:?}")
-        } else if grant.access.has_drop_before(unclear) {
+        } else if self.grant.access.has_drop_before(unclear) {
             format!("dropped one column, and given the name {name:?} to another")
         } else {
             format!("renamed column {name:?}, or a column before it")
         };
-        let items = names
-            .iter()
-            .zip(verdicts)
-            .map(|(name, verdict)| match verdict {
-                Verdict::Shown => spell(name),
-                Verdict::Hidden => format!("-{}", spell(name)),
-                Verdict::Unproven => format!("?{}", spell(name)),
-            });
-        let list = format!(
-            "{}={}",
-            with_schema(&self.name),
-            Vec::from_iter(items).join(",")
-        );
-        self.unfit(format!(
-            "a migration may have {migration}, so a name in the next change may mean a hidden column. Restart the consumer with `--earlier {}`, \
+        let items = self.names.iter().map(|name| match self.judge(name) {
+            Verdict::Shown => spell(name),
+            Verdict::Hidden => format!("-{}", spell(name)),
+            Verdict::Unproven => format!("?{}", spell(name)),
+        });
+        let items = Vec::from_iter(items).join(",");
+        let list = quote(format!("{}={items}", with_schema(self.table)));
+        let reason = format!(
+            "a migration may have {migration}, so a name in the next change may mean a hidden column. Restart the consumer with `--earlier {list}`, \
              beside any other --earlier. First check in your migrations which columns have had each name with a `?`. If none \
              was a secret, delete the `?`. Otherwise replace it by `-`, which also drops that name's values from all changes \
              with exactly these names. Remove the flag once the consumer has caught up: if it is still needed, the consumer \
-             stops again, and loses nothing",
-            quote(list)
-        ))
+             stops again, and loses nothing"
+        );
+        let table = self.table.to_string();
+        Error::Table { table, reason }
     }
 }

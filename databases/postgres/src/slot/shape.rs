@@ -3,7 +3,7 @@
 use kvwatch_rows::encoding::{CellRef, print_column, table_prefix, write_cell};
 use serde::Deserialize;
 
-use super::proof::Verdict;
+use super::proof::{Proof, Verdict};
 use super::rights::Grant;
 use crate::catalog::name::Name;
 use crate::encode::convert;
@@ -69,8 +69,14 @@ impl Relation {
         } else {
             Some(access.order_key(flagged))
         };
+        let proof = Proof {
+            table: &self.name,
+            names: &names,
+            is_current: self.is_current,
+            grant,
+        };
         let key_names = key.iter().flatten().map(|position| names[*position]);
-        let is_hidden = |name: &&str| self.judge(grant, &names, name) == Verdict::Hidden;
+        let is_hidden = |name: &&str| proof.judge(name) == Verdict::Hidden;
         access.require_key(&self.name, key_names.filter(is_hidden))?;
         if self.identity == b'i' && access.has_primary_key && key != todays_key {
             warn_once(&format!(
@@ -80,7 +86,7 @@ impl Relation {
             ));
         }
         self.check_chosen(grant)?;
-        let shown = self.find_shown(grant, &names)?;
+        let shown = proof.find_shown()?;
         let (key, key_kind) = self.require_shown_key(key, grant, &shown)?;
         let shown = shown.into_iter().map(|position| Shown {
             position,
