@@ -116,7 +116,7 @@ class RightsTest(SlotTest):
         self.install("users")
         self.execute("INSERT INTO users VALUES('secret', 'ada'); INSERT INTO events VALUES(1, 'secret')")
         self.execute("ALTER TABLE events DROP body, DROP CONSTRAINT events_pkey, ADD uid serial PRIMARY KEY; GRANT SELECT(uid) ON events TO reader")
-        said = self.refusal("--columns=users=name", url=self.reader)
+        said = self.refusal("--columns=users=name", "--earlier=events=id,-body", url=self.reader)
         self.assertEqual(("hidden now" in said, "secret" in said), (True, False))
         self.assertEqual(summary(self.drain("--columns=users=name")), ["put users/ada", "put events/1,secret"])
 
@@ -139,7 +139,7 @@ class RightsTest(SlotTest):
         self.execute("CREATE TABLE pairs(a integer, b integer, shown text, secret text, PRIMARY KEY(a, b))")
         self.install("pairs")
         self.execute("INSERT INTO pairs VALUES(1, 2, 'x', 'y'); ALTER TABLE pairs RENAME a TO c; ALTER TABLE pairs RENAME b TO d")
-        [line] = self.answer("--columns=pairs=shown")
+        [line] = self.answer("--columns=pairs=shown", hidden=["secret"])
         self.assertEqual((line["key"], line["row"]), ("pairs/1,2", {"a": 1, "b": 2, "shown": "x"}))
 
     def test_busy_tables_share_one_read_of_rights(self):

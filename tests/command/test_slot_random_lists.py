@@ -156,12 +156,13 @@ class Walk:
             self.sql("GRANT SELECT ON docs TO reader")
 
     def answer(self, question):
-        """Hides each name that a secret has had in a change with these names."""
+        """Hides each name that a secret or an unlisted column has had in a change with these names."""
         self.test.counts["answers"] += 1
         names = [item.lstrip("?-") for item in question.split(",")[1:]]
         alike = [schema for schema in self.schemas if list(schema.values()) == names]
-        secrets = {name for schema in alike for column, name in schema.items() if column.is_secret}
-        marked = ["-" * (name in secrets) + name for name in names]
+        listed = self.listed_names() or self.public_names()
+        hidden = {name for schema in alike for column, name in schema.items() if column.is_secret or column.name not in listed}
+        marked = ["-" * (name in hidden) + name for name in names]
         self.answers.append(f"--earlier=docs=id,{','.join(marked)}")
 
     def run_printed(self, flags, said):

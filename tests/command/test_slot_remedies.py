@@ -47,7 +47,7 @@ class RemedyTest(SlotTest):
         tail.says("a restart .* delivers the column")
         self.assertEqual(tail.wait(), 1)
         self.assertNotIn("password", "".join(tail.lines.queue))
-        self.assertIn("password", str(self.drain("--columns=events=body")))
+        self.assertIn("password", str(self.answer("--columns=events=body")))
 
     def test_reconnect_keeps_a_column_hidden(self):
         self.execute("ALTER TABLE events ADD secret text")

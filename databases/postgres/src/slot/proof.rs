@@ -119,10 +119,10 @@ impl Proof<'_> {
         let list = quote(format!("{}={items}", with_schema(self.table)));
         let reason = format!(
             "a migration may have {migration}, so a name in the next change may mean a hidden column. Restart the consumer with `--earlier {list}`, \
-             beside any other --earlier. First check in your migrations which columns have had each name with a `?`. If none \
-             was a secret, delete the `?`. Otherwise replace it by `-`, which also drops that name's values from all changes \
-             with exactly these names. Remove the flag once the consumer has caught up: if it is still needed, the consumer \
-             stops again, and loses nothing"
+             beside any other --earlier. First check in your migrations which columns have had each name with a `?`. If the \
+             consumer should show all of them, delete the `?`. Otherwise replace it by `-`, which also drops that name's values \
+             from all changes with exactly these names. Remove the flag once the consumer has caught up: if it is still needed, \
+             the consumer stops again, and loses nothing"
         );
         let table = self.table.to_string();
         Error::Table { table, reason }
