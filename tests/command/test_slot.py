@@ -125,7 +125,7 @@ class RightsTest(SlotTest):
         self.install("users")
         self.execute("INSERT INTO users VALUES('secret', 1); ALTER TABLE users DROP email, ADD PRIMARY KEY(id)")
         self.assertIn("does not have it", self.refusal("--columns=other=id"))
-        said = self.refusal("--columns=users=id")
+        said = self.refusal("--columns=users=id", "--earlier=users=-email,id")
         self.assertEqual(("hidden now" in said, "secret" in said), (True, False))
         self.assertEqual(summary(self.drain()), ["put users/secret"])
 
