@@ -13,10 +13,10 @@ import sqlite3
 import statistics
 import time
 
-from members import TEAM, connect, serving
 from usage import proc_field, reset_peak_memory
-from users import FEW, Server, read_until
+from users import FEW, Server, read_until, serving
 
+TEAM = 10
 COMMENTS = "--grant=comments.issue_id=issues.id"
 BY_TEAM = ["--grant=members.user_id=token.sub", "--grant=issues.team=members.team", COMMENTS]
 BY_TEAM_OR_PUBLIC = [
@@ -35,6 +35,12 @@ ROUND = 20
 READERS = 50
 # Each of these measurements of a new reader has a new server, whose allocator has no freed memory to reuse.
 SERVERS = 5
+
+
+def connect(server: Server, user: int) -> socket.socket:
+    connection = server.watch(user, state=True)
+    read_until(connection, b"event: ready")
+    return connection
 
 
 def fill(database: sqlite3.Connection, sharing: str, issues: int, comments: int) -> None:

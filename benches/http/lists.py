@@ -13,8 +13,7 @@ import urllib.parse
 from collections.abc import Callable
 from typing import Any
 
-from members import serving
-from users import Server, read_until, token
+from users import Server, read_until, serving, token
 
 USER = 7
 GRANT_ROWS = 60_000

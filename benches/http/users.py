@@ -23,6 +23,7 @@ import subprocess
 import tempfile
 import time
 import urllib.parse
+from collections.abc import Callable, Iterator
 
 from usage import cpu_seconds, proc_field
 
@@ -85,6 +86,22 @@ class Server:
 
     def watch(self, user: int, state: bool = False) -> socket.socket:
         return self.request(f"state={state}", f"Authorization: Bearer {token(user)}\r\n")
+
+
+@contextlib.contextmanager
+def serving(kvwatch: str, rules: list[str], create: Callable[[sqlite3.Connection], None]) -> Iterator[tuple[Server, sqlite3.Connection]]:
+    """Serves a temporary database, with triggers on each table that `create` makes."""
+    with contextlib.ExitStack() as stack:
+        directory = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        file, secret = directory / "teams.db", directory / "secret"
+        secret.write_text(SECRET)
+        database = stack.enter_context(contextlib.closing(sqlite3.connect(file, timeout=120)))
+        database.execute("PRAGMA journal_mode = WAL")
+        database.execute("PRAGMA synchronous = OFF")
+        create(database)
+        tables = [f"--table={name}" for (name,) in database.execute("SELECT name FROM sqlite_master WHERE type = 'table'")]
+        subprocess.run([kvwatch, "install", file, *tables], check=True, stdout=subprocess.DEVNULL)
+        yield Server(stack, [kvwatch, "serve", file, *rules, f"--jwt-key-file={secret}", "--jwt-audience=kvwatch"]), database
 
 
 def fill(database: sqlite3.Connection, users: int, rows: int) -> None:

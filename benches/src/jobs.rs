@@ -7,7 +7,6 @@ mod blocking_handler;
 mod borrowed;
 mod busy_runtime;
 mod churn;
-mod commits;
 mod fan_out;
 mod in_step;
 mod latency;
@@ -35,7 +34,6 @@ pub(crate) use blocking_handler::BlockingHandler;
 pub(crate) use borrowed::{Borrowed, Passing};
 pub(crate) use busy_runtime::BusyRuntime;
 pub(crate) use churn::Churn;
-pub(crate) use commits::Commits;
 pub(crate) use fan_out::{FanOut, Receiving};
 pub(crate) use in_step::InStep;
 pub(crate) use latency::{Latency, Pace};
@@ -75,7 +73,6 @@ pub(crate) enum Job {
     Apply(Apply),
     Sweep(Sweep),
     Churn(Churn),
-    Commits(Commits),
     Behind(Behind),
     Resume(Resume),
     BlockingHandler(BlockingHandler),
@@ -109,7 +106,6 @@ impl Job {
             Self::Apply(job) => job.run(peer, setup),
             Self::Sweep(job) => job.run(peer),
             Self::Churn(job) => job.run(peer, setup),
-            Self::Commits(job) => job.run(),
             Self::Behind(job) => job.run(peer, setup),
             Self::Resume(job) => job.run(),
             Self::BlockingHandler(job) => job.run(peer, setup),

@@ -1,8 +1,8 @@
-//! The apply loop of an idle Raft node, in both setups, beside two designs on tokio's channels, and commits that await.
+//! The apply loop of an idle Raft node, in both setups, beside two designs on tokio's channels.
 
 use super::scale::Scale;
 use crate::group::Group;
-use crate::jobs::{Apply, Commits, Job, Shape};
+use crate::jobs::{Apply, Job, Shape};
 use crate::peers::names::{DIRECT, OURS, OURS_AS_TASK, ROUTER};
 use crate::row::{RowSpec, Unit};
 
@@ -68,20 +68,5 @@ pub(super) fn groups(scale: Scale) -> Vec<Group> {
             }
         }
     }
-    vec![group, commits(scale, 1), commits(scale, 10_000)]
-}
-
-fn commits(scale: Scale, callers: usize) -> Group {
-    let job = |has_committer| {
-        Job::Commits(Commits {
-            has_committer,
-            callers,
-            commits: scale.of(100_000),
-        })
-    };
-    let mutex = "kvwatch, plain mutex";
-    let name = format!("a commit through a Committer, callers: {callers}");
-    Group::new("Apply", &job(true), &[OURS])
-        .case(mutex, OURS, job(false))
-        .row(RowSpec::new(name, Unit::Nanoseconds, OURS).beside([mutex]))
+    vec![group]
 }
