@@ -1,6 +1,5 @@
 //! kvwatch.
 
-use std::future::poll_fn;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -187,7 +186,7 @@ impl Output for Watcher {
     }
 
     async fn recv_async(&mut self) -> u64 {
-        let received = poll_fn(|cx| self.poll_recv(cx)).await;
+        let received = Watcher::recv_async(self).await;
         received.expect("nothing is lost").revision()
     }
 
