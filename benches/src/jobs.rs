@@ -37,7 +37,7 @@ pub(crate) use churn::Churn;
 pub(crate) use fan_out::{FanOut, Receiving};
 pub(crate) use in_step::InStep;
 pub(crate) use latency::{Latency, Pace};
-pub(crate) use loaded::{Loaded, Node};
+pub(crate) use loaded::{Executor, Host, Loaded, Node};
 pub(crate) use long_values::LongValues;
 pub(crate) use many_keys::ManyKeys;
 pub(crate) use memory::Memory;

@@ -118,7 +118,7 @@ pub trait Hub: Send + Sync {
 
 /// The receiving end of one watch.
 ///
-/// Each method returns the [`seq`](Event::seq) of events. All but `recv_lossy` panic if the peer reports a loss.
+/// Each method returns the [`seq`](Event::seq) of events. All but the lossy ones panic if the peer reports a loss.
 pub trait Output: Send + 'static {
     /// Takes the next event, if there is one.
     fn try_recv(&mut self) -> Option<u64>;
@@ -150,6 +150,11 @@ pub trait Output: Send + 'static {
     /// that no job [finishes](Input::finish).
     fn recv_lossy(&mut self) -> impl Future<Output = Option<u64>> + Send {
         async { Some(self.recv_async().await) }
+    }
+
+    /// Like [`recv_lossy`](Self::recv_lossy), but blocks this thread.
+    fn recv_lossy_blocking(&mut self) -> Option<u64> {
+        Some(self.recv())
     }
 
     /// Takes all events that are queued, by the peer's cheapest method.

@@ -15,6 +15,8 @@ mod wakes;
 
 use std::fmt;
 
+use tokio::sync::mpsc::UnboundedSender;
+
 pub use self::async_broadcast::AsyncBroadcast;
 pub use broadcast::{Broadcast, Shared};
 pub use direct::Direct;
@@ -61,7 +63,15 @@ impl Peers {
             .with(Broadcast::<Event>::default())
             .with(Broadcast::<Shared>::default())
             .with(Router)
-            .with(Direct)
+            .with(Direct::<UnboundedSender<Event>>::named(names::DIRECT))
+            .with(Direct::<async_channel::Sender<Event>>::named(
+                names::DIRECT_ASYNC_CHANNEL,
+            ))
+            .with(Direct::<crossbeam_channel::Sender<Event>>::named(
+                names::DIRECT_CROSSBEAM,
+            ))
+            // Its job registers no watchers, and an empty map drops each event without hashing its key.
+            .with(Direct::<UnboundedSender<Event>>::named(names::NO_WATCHES))
             .with(AsyncBroadcast)
             .with(Sled)
             .with(Rtrb)

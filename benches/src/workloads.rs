@@ -29,6 +29,12 @@ pub(crate) use scale::Scale;
 pub(crate) enum Workload {
     /// A Raft node under load
     Loaded,
+    /// The loaded node without watches
+    Limit,
+    /// The loaded node on async-std
+    AsyncStd,
+    /// The loaded node on plain threads
+    Threads,
     /// One exact watcher
     W1,
     /// One key with 1000 watchers
@@ -66,7 +72,10 @@ pub(crate) enum Workload {
 impl Workload {
     pub(crate) fn groups(self, scale: Scale) -> Vec<Group> {
         match self {
-            Self::Loaded => loaded::groups(scale),
+            Self::Loaded => loaded::on_tokio(scale),
+            Self::Limit => loaded::limit(scale),
+            Self::AsyncStd => loaded::on_async_std(scale),
+            Self::Threads => loaded::on_threads(scale),
             Self::W1 => w1::groups(scale),
             Self::W2 => w2::groups(scale),
             Self::W3 => w3::groups(scale),

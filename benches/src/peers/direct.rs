@@ -1,5 +1,6 @@
-//! A map of tokio channels, to which the writer sends by itself.
+//! A map of unbounded channels, to which the writer sends by itself.
 
+use std::marker::PhantomData;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, RwLock};
@@ -8,52 +9,126 @@ use bytes::Bytes;
 use foldhash::HashMap;
 use tokio::sync::mpsc;
 
-use super::names;
 use crate::events::Event;
 use crate::peer::{Hub, Input, Output, Peer, Setup, Watch};
 
-/// The map. It supports only exact watches, and a slow watcher's channel grows without a bound.
+/// The sending end of an unbounded channel.
+pub trait Unbounded: Send + Sync + Sized + 'static {
+    type Receiver: Output;
+
+    fn channel() -> (Self, Self::Receiver);
+
+    /// Cannot fail, because a watcher leaves the map before it drops its channel.
+    fn push(&self, event: Event);
+}
+
+impl Unbounded for mpsc::UnboundedSender<Event> {
+    type Receiver = mpsc::UnboundedReceiver<Event>;
+
+    fn channel() -> (Self, Self::Receiver) {
+        mpsc::unbounded_channel()
+    }
+
+    #[inline]
+    fn push(&self, event: Event) {
+        _ = self.send(event);
+    }
+}
+
+impl Unbounded for crossbeam_channel::Sender<Event> {
+    type Receiver = crossbeam_channel::Receiver<Event>;
+
+    fn channel() -> (Self, Self::Receiver) {
+        crossbeam_channel::unbounded()
+    }
+
+    #[inline]
+    fn push(&self, event: Event) {
+        _ = self.send(event);
+    }
+}
+
+impl Unbounded for async_channel::Sender<Event> {
+    type Receiver = async_channel::Receiver<Event>;
+
+    fn channel() -> (Self, Self::Receiver) {
+        async_channel::unbounded()
+    }
+
+    #[inline]
+    fn push(&self, event: Event) {
+        _ = self.try_send(event);
+    }
+}
+
+impl Output for async_channel::Receiver<Event> {
+    fn try_recv(&mut self) -> Option<u64> {
+        Some(Self::try_recv(self).ok()?.seq)
+    }
+
+    async fn recv_lossy(&mut self) -> Option<u64> {
+        Some(Self::recv(self).await.ok()?.seq)
+    }
+}
+
+/// The map, with channels whose sending end is `S`. It supports only exact watches, and a slow watcher's channel grows
+/// without a bound.
 #[derive(Debug)]
-pub struct Direct;
+pub struct Direct<S> {
+    name: &'static str,
+    sender: PhantomData<S>,
+}
+
+impl<S> Direct<S> {
+    pub(super) fn named(name: &'static str) -> Self {
+        Self {
+            name,
+            sender: PhantomData,
+        }
+    }
+}
 
 /// The channels of each key's watchers.
-#[derive(Debug, Default)]
-pub struct Channels {
-    by_key: RwLock<HashMap<Bytes, Vec<Channel>>>,
+#[derive(Debug)]
+pub struct Channels<S> {
+    by_key: RwLock<HashMap<Bytes, Vec<Channel<S>>>>,
     next_id: AtomicU64,
 }
 
 #[derive(Debug)]
-struct Channel {
+struct Channel<S> {
     id: u64,
-    sender: mpsc::UnboundedSender<Event>,
+    sender: S,
 }
 
 /// A watcher, which leaves the map when it is dropped.
 #[derive(Debug)]
-pub struct Receiver {
-    events: mpsc::UnboundedReceiver<Event>,
-    channels: Arc<Channels>,
+pub struct Receiver<S: Unbounded> {
+    events: S::Receiver,
+    channels: Arc<Channels<S>>,
     key: Bytes,
     id: u64,
 }
 
-impl Peer for Direct {
-    type Input = Arc<Channels>;
-    type Hub = Arc<Channels>;
-    type Output = Receiver;
+impl<S: Unbounded> Peer for Direct<S> {
+    type Input = Arc<Channels<S>>;
+    type Hub = Arc<Channels<S>>;
+    type Output = Receiver<S>;
 
     fn name(&self) -> &'static str {
-        names::DIRECT
+        self.name
     }
 
     fn start(&self, _setup: &Setup) -> (Self::Input, Self::Hub) {
-        let channels = Arc::new(Channels::default());
+        let channels = Arc::new(Channels {
+            by_key: RwLock::default(),
+            next_id: AtomicU64::new(0),
+        });
         (Arc::clone(&channels), channels)
     }
 }
 
-impl Channels {
+impl<S: Unbounded> Channels<S> {
     /// Takes the lock once for all events.
     #[inline]
     fn send(&self, events: impl IntoIterator<Item = Event>) {
@@ -63,16 +138,15 @@ impl Channels {
             let Some((last, others)) = channels.and_then(|all| all.split_last()) else {
                 continue;
             };
-            // A send cannot fail, because a watcher leaves the map before it drops its channel.
             for channel in others {
-                _ = channel.sender.send(event.clone());
+                channel.sender.push(event.clone());
             }
-            _ = last.sender.send(event);
+            last.sender.push(event);
         }
     }
 }
 
-impl Input for Arc<Channels> {
+impl<S: Unbounded> Input for Arc<Channels<S>> {
     #[inline]
     fn publish(&mut self, event: Event) {
         self.send([event]);
@@ -91,14 +165,14 @@ impl Input for Arc<Channels> {
     }
 }
 
-impl Hub for Arc<Channels> {
-    type Output = Receiver;
+impl<S: Unbounded> Hub for Arc<Channels<S>> {
+    type Output = Receiver<S>;
 
-    fn watch(&self, watch: Watch) -> Receiver {
+    fn watch(&self, watch: Watch) -> Receiver<S> {
         let Watch::Exact(key) = watch else {
             panic!("direct channels support only exact watches");
         };
-        let (sender, events) = mpsc::unbounded_channel();
+        let (sender, events) = S::channel();
         let id = self.next_id.fetch_add(1, Relaxed);
         let mut by_key = self.by_key.write().expect("no holder panics");
         let channels = by_key.entry(key.clone()).or_default();
@@ -112,7 +186,7 @@ impl Hub for Arc<Channels> {
     }
 }
 
-impl Output for Receiver {
+impl<S: Unbounded> Output for Receiver<S> {
     fn try_recv(&mut self) -> Option<u64> {
         Output::try_recv(&mut self.events)
     }
@@ -128,9 +202,13 @@ impl Output for Receiver {
     async fn recv_lossy(&mut self) -> Option<u64> {
         self.events.recv_lossy().await
     }
+
+    fn recv_lossy_blocking(&mut self) -> Option<u64> {
+        self.events.recv_lossy_blocking()
+    }
 }
 
-impl Drop for Receiver {
+impl<S: Unbounded> Drop for Receiver<S> {
     fn drop(&mut self) {
         let mut by_key = self.channels.by_key.write().expect("no holder panics");
         let Some(channels) = by_key.get_mut(&self.key) else {

@@ -200,6 +200,10 @@ impl Output for Watcher {
         }
     }
 
+    fn recv_lossy_blocking(&mut self) -> Option<u64> {
+        Some(self.iter().find_map(Result::ok)?.revision())
+    }
+
     fn drain(&mut self, each: &mut impl FnMut(u64)) {
         match self.try_recv_batch() {
             Ok(batch) => batch.iter().for_each(|event| each(event.revision())),

@@ -23,6 +23,12 @@ pub const BROADCAST_ARC: &str = "broadcast Arc";
 pub const ROUTER: &str = "router";
 /// A map of tokio channels, to which the writer sends by itself.
 pub const DIRECT: &str = "direct";
+/// That map with the channels of async-channel.
+pub const DIRECT_ASYNC_CHANNEL: &str = "direct async-channel";
+/// That map with crossbeam's channels.
+pub const DIRECT_CROSSBEAM: &str = "direct crossbeam";
+/// A store that nobody watches.
+pub const NO_WATCHES: &str = "no watches";
 /// The async-broadcast channel, with events by value.
 pub const ASYNC_BROADCAST: &str = "async-broadcast";
 /// sled's `watch_prefix`.

@@ -102,6 +102,10 @@ impl Output for crossbeam_channel::Receiver<Event> {
         let received = crossbeam_channel::Receiver::recv(self);
         received.expect("the sender is connected").seq
     }
+
+    fn recv_lossy_blocking(&mut self) -> Option<u64> {
+        Some(crossbeam_channel::Receiver::recv(self).ok()?.seq)
+    }
 }
 
 /// A flume channel.

@@ -1,4 +1,4 @@
-//! The appendix's table of the loaded Raft node, with all four figures of a peer in one line.
+//! The appendix's tables of the loaded Raft node: all four figures of a peer in one line, and the limit without watches.
 
 use crate::peers::names;
 use crate::row::Row;
@@ -22,4 +22,28 @@ pub(super) fn table(rows: &[&Row]) -> String {
         }
     }
     table
+}
+
+const LIMIT_HEAD: &str = "\
+With one watcher per key, each write is one delivery. The writes of the same node without any watch are therefore the limit for every
+engine: where kvwatch reaches over half of them, no engine can deliver twice as many events.
+
+| clients; keys × watchers per key | no watches, M writes/s | kvwatch, M writes/s | share of the limit |
+| --- | --- | --- | --- |
+";
+
+/// `rows` has the writes of each node.
+pub(super) fn limit(rows: &[&Row]) -> String {
+    let line = |row: &&Row| {
+        let limit = row.estimate_of(names::NO_WATCHES)?.median;
+        let ours = row.estimate_of(names::OURS)?.median;
+        Some(format!(
+            "| {} | {} | {} | {:.0} % |\n",
+            row.name,
+            row.unit.figure(limit),
+            row.unit.figure(ours),
+            100.0 * ours / limit
+        ))
+    };
+    LIMIT_HEAD.to_owned() + &String::from_iter(rows.iter().filter_map(line))
 }

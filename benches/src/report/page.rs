@@ -29,13 +29,13 @@ row with each other, not with another machine's.
   [sled](https://docs.rs/sled) know which watcher wants which key. tokio's `broadcast` (events by value, or behind an
   `Arc`), async-broadcast, bus and multiqueue2 deliver every event to every receiver, which then filters by key.
 - **Direct** is a map of unbounded tokio channels, to which the writer sends by itself. It has no prefixes, no history and no bound
-  for a slow watcher.
+  for a slow watcher. *Direct async-channel* and *direct crossbeam* are the same map with the unbounded channels of those crates.
 - **Bare channels** have one receiver and match nothing. They are the limit, not an alternative. The *pipe* is two
   channels and the thread between them, as in any engine with a dispatcher. disruptor is a limit too: its reader never sleeps, and
   only peeks at a number in the ring. A watcher of kvwatch owns its event.
 - **Only wakes** wakes a task for each event, and delivers nothing. It shows the cost of tokio's wakes and polls. It is no strict
   limit, because an engine can deliver several events with one wake.
-- kvwatch runs with its defaults, a history included. `make bench W='w1 --options'` adds rows for other options.
+- kvwatch runs with its defaults, a history included, and with the feature `tokio`. Tasks receive with `recv_async`. `make bench W='w1 --options'` adds rows for other options.
 - *Polled* watchers flatter every peer: one thread drains them all, and knows which has the next event.
 - The row with 1,000 *waiting tasks* depends on the flow control. Here, a publisher with 8,192 events in flight sleeps until half of
   them are received. With other flow control, or none, kvwatch's lead over direct can shrink to a tie.
@@ -46,11 +46,13 @@ row with each other, not with another machine's.
 - On the *loaded node*, clients await their writes of random keys for 300 ms. One task commits for 50 µs, and then applies and publishes up to 256 writes.
   Watchers are tasks on the same two workers. Nothing limits the events in flight, so a peer may lose some. Each bounded channel of d-engine and the router holds
   65,536 events, like kvwatch's history. The first event and one delivery in 61 are timed, and the clock runs until the last of those. The means are geometric, apart from that of the lost share.
+- On *async-std*, the same node has two workers too. The applying task yields after each commit, because async-std has no budget that would make it yield.
+- On *plain threads*, each watcher blocks on a thread of its own. The applying thread sleeps for 50 µs per commit, and then applies and publishes one write per client.
 - In the *idle node's apply loop*, a task publishes a chunk of entries on each tick of the timer. The means cover eight shapes, from one watcher to 1,000.
   *Task* means `inline_dispatch(false)` with `run_async`. The *router* is d-engine's design: a `broadcast` to one task, and a channel per watcher.
 
 Each row shows the two best peers and the best bare channel. The command prints all of them, and each case behind a mean. The best figure,
-without the bare channels, is **bold**. Comparisons with a million watchers run only three rounds. The rows of the summary run three times as many.
+without the bare channels, is **bold**.
 ";
 
 /// They match no keys, and are no alternative to kvwatch.
@@ -86,7 +88,7 @@ const PEERS: [(&str, &str); 6] = [
 /// The rows that matter most, with their command and hardware.
 pub(super) fn summary(rows: &[Row], rounds: usize, machine: &str) -> String {
     format!(
-        "`make bench W=--summary` measures these rows: medians of three runs of {rounds} rounds each, on {machine}\n\n{}",
+        "`make bench W='--summary --rounds {rounds}'` measures these rows: medians of three runs of {rounds} rounds each, on {machine}\n\n{}",
         summary::render(rows, |peer| !CHANNELS.contains(&peer)),
     )
 }
@@ -101,16 +103,25 @@ pub(super) fn speed(rows: &[Row], machine: &str) -> String {
     let definitions: String = named
         .map(|(name, what)| format!("- *{name}* is {what}.\n"))
         .collect();
+    let as_task = summary::find(
+        rows,
+        "that loop with the dispatcher as a task: its own time",
+    );
+    let as_task = summary::figure(as_task, names::OURS);
     format!(
-        "{table}\n`make bench` measures these medians in three runs, on {hardware} On the loaded node, clients await their writes, one task \
-         applies them, and tasks watch. Its figures are means over 14 shapes, with up to 100,000 watchers.\n\n\
+        "{table}\n`make bench` measures these medians in three runs, on {hardware} A row without a bold figure is a tie. On the loaded node, \
+         clients await their writes, one task applies them, and tasks watch. Its figures are means over four shapes with 100 watchers per key, \
+         and over ten others with up to 100,000 watchers.\n\n\
          - *d-engine* is the watch manager of the Raft engine `d-engine-core`.\n\
          {definitions}\n\
-         The last two rows are two of kvwatch's largest losses. On an idle runtime, it wakes a second worker, so that a watcher that blocks cannot stall the publisher.\n\
+         The last three rows are among kvwatch's largest losses. On an idle runtime, a publish dispatches its own events. It also wakes a second \
+         worker, so that a watcher that blocks cannot stall the publisher.\n\
+         [`inline_dispatch(false)` with the dispatcher as a task](docs/library/cost.md#keep-an-apply-loop-short) shortens the apply loop's own time to {as_task}.\n\
          Two busy workers accept only about 10,000 wakes per second from other threads, so \
          [give such watchers a runtime of their own](docs/library/guarantees.md#a-thread-wakes-tasks-on-a-busy-tokio-runtime).\n\
+         Above about 100,000 publishes per second, one watcher polls between events, and keeps a core busy. \
          If all cores are busy, kvwatch's p99 latency can reach milliseconds where a channel's stays at microseconds.\n\
-         [Benchmarks](docs/{FILE}) has more rows.\n",
+         [Benchmarks](docs/{FILE}) has more rows, also for async-std and plain threads.\n",
     )
 }
 
@@ -125,7 +136,8 @@ pub(super) fn with_section(page: &str, heading: &str, text: &str) -> String {
 pub(super) fn appendix(rows: &[Row], plots: &[&str], rounds: usize, machine: &str) -> String {
     let mut page = format!(
         "# Appendix: all benchmarks of the engine\n\n[Benchmarks](../{FILE}) has the rows that matter most.\n\n\
-         `make bench` writes this page: medians of {rounds} rounds on {machine}\n{METHOD}",
+         `make bench` writes this page from three runs. Each run has {rounds} rounds of the comparisons that the summary shows, and one round\n\
+         of all others. The figures are medians over the rounds of all runs, on {machine}\n{METHOD}",
     );
     for workload in Workload::value_variants() {
         let value = workload.to_possible_value().expect("none is skipped");
@@ -138,7 +150,10 @@ pub(super) fn appendix(rows: &[Row], plots: &[&str], rounds: usize, machine: &st
             own.iter().partition(|row| row.name.contains("mean, "));
         let body = match workload {
             Workload::Sweep => sweep::overview(rows),
-            Workload::Loaded => table(&means) + &loaded::table(&others),
+            Workload::Loaded | Workload::AsyncStd | Workload::Threads => {
+                table(&means) + &loaded::table(&others)
+            }
+            Workload::Limit => loaded::limit(&own),
             Workload::Apply => table(&means),
             _ => table(&own),
         };

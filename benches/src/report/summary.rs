@@ -19,11 +19,14 @@ or a loss only if all runs agree. A ratio compares the same rounds, so on a nois
 ";
 
 /// The headlines of the README's rows.
-pub(super) const IN_README: [&str; 6] = [
-    "a loaded Raft node: throughput",
-    "a loaded Raft node: latency, p50",
+const IN_README: [&str; 9] = [
+    "a loaded Raft node, 100 watchers per key: throughput",
+    "a loaded Raft node, 100 watchers per key: latency, p50",
+    "a loaded Raft node, 1 or 10 watchers per key: throughput",
+    "a loaded Raft node, 1 or 10 watchers per key: latency, p50",
     "throughput to 1,000 tasks that watch one key",
     "memory per watcher",
+    "an idle Raft node's apply loop: its own time",
     "latency from task to task on an idle runtime, p50",
     "latency of 20,000 wakes/s from a thread to a busy runtime, p50",
 ];
@@ -34,27 +37,45 @@ pub(super) fn render(rows: &[Row], is_rival: impl Fn(&str) -> bool) -> String {
     lines.fold(HEAD.to_owned(), |table, cells| table + &line(&cells))
 }
 
-/// The README's rows of that table, beside d-engine and the best other peer.
+/// The README's rows of that table, beside d-engine and the best other peer. The winner's figure is bold.
 pub(super) fn render_short(rows: &[Row], is_rival: impl Fn(&str) -> bool) -> String {
     let head = ["workload", names::OURS, names::D_ENGINE, "best other peer"];
     let mut table = line(&head) + &line(&["---"; 4]);
     for headline in IN_README {
-        let row = rows.iter().find(|row| row.headline == Some(headline));
-        let row = row.expect("the summary has this row");
-        let figure = |name| {
-            let estimate = row.estimate_of(name).expect("all peers were measured");
-            readable(row.unit, estimate.median)
+        let row = find(rows, headline);
+        let [_, _, _, winner, ..] = cells(row, &is_rival).expect("all peers were measured");
+        let cell = |name| {
+            if winner == bold(name) {
+                bold(&figure(row, name))
+            } else {
+                figure(row, name)
+            }
         };
         let other = best_peer(row, |name| is_rival(name) && name != names::D_ENGINE);
         let (other, _) = other.expect("the row has another peer");
         table += &line(&[
             headline.replace(", p50", ""),
-            figure(names::OURS),
-            figure(names::D_ENGINE),
-            format!("{other}: {}", figure(other)),
+            cell(names::OURS),
+            cell(names::D_ENGINE),
+            format!("{other}: {}", cell(other)),
         ]);
     }
     table
+}
+
+pub(super) fn find<'a>(rows: &'a [Row], headline: &str) -> &'a Row {
+    let row = rows.iter().find(|row| row.headline == Some(headline));
+    row.expect("the summary has this row")
+}
+
+/// The median of kvwatch or of a peer, with its unit.
+pub(super) fn figure(row: &Row, name: &str) -> String {
+    let estimate = row.estimate_of(name).expect("all peers were measured");
+    readable(row.unit, estimate.median)
+}
+
+fn bold(text: &str) -> String {
+    format!("**{text}**")
 }
 
 fn best_peer(row: &Row, is_rival: impl Fn(&str) -> bool) -> Option<(&'static str, &Estimate)> {
@@ -113,9 +134,9 @@ fn readable(unit: Unit, reading: f64) -> String {
 /// The cell that names the winner, given the spread of the ratio.
 fn faster(peer: &str, low: f64, high: f64) -> String {
     if low > 1.0 {
-        format!("**{}**", names::OURS)
+        bold(names::OURS)
     } else if high < 1.0 {
-        format!("**{peer}**")
+        bold(peer)
     } else {
         "tie".to_owned()
     }
@@ -177,9 +198,7 @@ mod tests {
 
     #[test]
     fn one_dissenting_run_makes_a_tie() {
-        let mut runs = row(&[2.0; 3], &[4.0; 3]);
-        runs.add_run(row(&[5.0, 5.0, 1.0], &[4.0; 3]));
-        runs.add_run(row(&[2.0; 3], &[4.0; 3]));
+        let runs = row(&[2.0, 2.0, 2.0, 5.0, 5.0, 1.0, 2.0, 2.0, 2.0], &[4.0; 9]);
         let cells = cells(&runs, |name| name != "bare").unwrap();
         assert_eq!(cells[3..], ["tie", "2.0", "0.80 to 2.0"]);
     }

@@ -4,12 +4,15 @@ use crate::peers::{Peers, names};
 use crate::row::{Estimate, Goal, Row, Unit, Verdict};
 
 /// The peers' columns, from left to right.
-const PEERS: [&str; 17] = [
+const PEERS: [&str; 20] = [
     names::D_ENGINE,
     names::BROADCAST,
     names::BROADCAST_ARC,
     names::ROUTER,
     names::DIRECT,
+    names::DIRECT_ASYNC_CHANNEL,
+    names::DIRECT_CROSSBEAM,
+    names::NO_WATCHES,
     names::ASYNC_BROADCAST,
     names::SLED,
     names::BUS,

@@ -1,9 +1,9 @@
-//! The apply loop of an idle Raft node, in both setups, beside two designs on tokio's channels.
+//! The apply loop of an idle Raft node, in both setups, beside d-engine and two designs on tokio's channels.
 
 use super::scale::Scale;
 use crate::group::Group;
 use crate::jobs::{Apply, Job, Shape};
-use crate::peers::names::{DIRECT, OURS, OURS_AS_TASK, ROUTER};
+use crate::peers::names::{D_ENGINE, DIRECT, OURS, OURS_AS_TASK, ROUTER};
 use crate::row::{RowSpec, Unit};
 
 /// Keys, watchers per key, and entries per chunk.
@@ -45,7 +45,11 @@ pub(super) fn groups(scale: Scale) -> Vec<Group> {
         format!("{keys} × {watchers} watchers, chunks of {entries}")
     });
     let names = ["geometric mean".to_owned()].into_iter().chain(names);
-    let mut group = Group::new("Apply", &job, &[OURS, OURS_AS_TASK, ROUTER, DIRECT]);
+    let mut group = Group::new(
+        "Apply",
+        &job,
+        &[OURS, OURS_AS_TASK, D_ENGINE, ROUTER, DIRECT],
+    );
     for (shape, name) in names.enumerate() {
         for (ours, setup, headlines) in [
             (OURS, "default", DEFAULT_HEADLINES),
@@ -59,7 +63,7 @@ pub(super) fn groups(scale: Scale) -> Vec<Group> {
                 );
                 let mut row = row
                     .reading(shape * READINGS.len() + nth)
-                    .beside([ROUTER, DIRECT])
+                    .beside([D_ENGINE, ROUTER, DIRECT])
                     .headline(headlines.get(nth).copied().filter(|_| shape == 0));
                 if shape == 0 && ours == OURS_AS_TASK {
                     row = row.at_most(goal, &[ROUTER]);
