@@ -7,12 +7,12 @@ use std::process::{Command, ExitCode};
 use clap::{Parser, Subcommand, ValueEnum};
 use tokio::runtime;
 
+use crate::group::Group;
 use crate::machine::Machine;
 use crate::peer::Setup;
 use crate::peers::Peers;
 use crate::progress::OUTSTANDING;
 use crate::report::{Report, SUMMARY_RUNS};
-use crate::row::Row;
 use crate::work;
 use crate::workloads::{Scale, Workload};
 
@@ -36,8 +36,9 @@ struct Args {
     /// Measure only the rows of the summary, which include those of the README, in three runs
     #[arg(long)]
     summary: bool,
-    /// The folder of the pages for readers: renews the summary, the appendix and the README above it, all from this run
-    #[arg(long, conflicts_with_all = ["workloads", "summary", "peer", "rows", "quick", "options"])]
+    /// The folder of the pages for readers: renews the summary, the appendix and the README above it, all from
+    /// three runs. In each run, the rows of the summary get --rounds, and the others one round
+    #[arg(long, conflicts_with_all = ["workloads", "summary", "peer", "rows", "options"])]
     page: Option<PathBuf>,
     /// Measure only this peer, by its name in the table (may be repeated)
     #[arg(long)]
@@ -146,6 +147,8 @@ fn run_in_child(arguments: &[&str]) -> Result<Vec<f64>, String> {
     let output = Command::new(program)
         .arg(CHILD)
         .args(arguments)
+        // As many workers as tokio gets.
+        .env("ASYNC_STD_THREAD_COUNT", "2")
         .output()
         .map_err(|error| format!("cannot start this program: {error}"))?;
     if !output.status.success() {
@@ -178,17 +181,16 @@ fn run_groups(peers: &Peers, args: &Args) -> Result<(), String> {
     };
     let rounds = usize::from(args.rounds);
     let machine = Machine::prepare();
-    let mut rows = run_once(peers, args, workloads, scale, args.summary)?;
-    if args.summary || args.page.is_some() {
-        // The machine's speed drifts for minutes at a time, so the rounds of one run can agree on a wrong ratio.
-        for _ in 1..SUMMARY_RUNS {
-            let later = run_once(peers, args, workloads, scale, true)?;
-            let headlines = rows.iter_mut().filter(|row| row.headline.is_some());
-            headlines
-                .zip(later)
-                .for_each(|(row, later)| row.add_run(later));
+    let mut groups = select(args, workloads, scale);
+    // The machine's speed drifts for minutes at a time, so the rounds of one run can agree on a wrong ratio.
+    let has_summary = args.summary || args.page.is_some();
+    for _ in 0..if has_summary { SUMMARY_RUNS } else { 1 } {
+        for selected in &mut groups {
+            let is_minor = has_summary && !selected.group.has_headline();
+            selected.run(peers, scale, if is_minor { 1 } else { rounds })?;
         }
     }
+    let rows = Vec::from_iter(groups.iter().flat_map(|selected| selected.group.results()));
     if rows.is_empty() && !args.rows.is_empty() {
         return Err(format!("no row's name contains any of {:?}", args.rows));
     }
@@ -210,37 +212,49 @@ fn run_groups(peers: &Peers, args: &Args) -> Result<(), String> {
     Ok(())
 }
 
-/// Measures each selected row, or only those of the summary.
-fn run_once(
-    peers: &Peers,
-    args: &Args,
-    workloads: &[Workload],
-    scale: Scale,
-    is_summary: bool,
-) -> Result<Vec<Row>, String> {
-    let calibration = format!("--steps-per-ms={}", scale.steps_per_ms);
-    let mut rows = Vec::new();
-    for workload in workloads {
-        let value = workload.to_possible_value().expect("none is skipped");
+/// A group to measure, and the arguments by which a child finds it.
+struct Selected {
+    workload: Workload,
+    index: usize,
+    group: Group,
+}
+
+/// The groups that the arguments ask for, without the rows that they leave out.
+fn select(args: &Args, workloads: &[Workload], scale: Scale) -> Vec<Selected> {
+    let mut selected = Vec::new();
+    for &workload in workloads {
         for (index, mut group) in workload.groups(scale).into_iter().enumerate() {
             group.rows.retain(|row| args.options || !row.is_of_option());
-            if is_summary {
+            if args.summary {
                 group.rows.retain(|row| row.headline.is_some());
             }
-            if !args.rows.is_empty() && !args.rows.iter().any(|text| group.has_row(text)) {
-                continue;
+            let is_named = args.rows.is_empty() || args.rows.iter().any(|text| group.has_row(text));
+            if is_named && !group.rows.is_empty() {
+                selected.push(Selected {
+                    workload,
+                    index,
+                    group,
+                });
             }
-            if let Some(row) = group.rows.first() {
-                eprintln!("{}: {} ...", group.workload, row.name);
-            }
-            let measured = group.run(peers, usize::from(args.rounds), |case| {
-                let (group, case) = (index.to_string(), case.to_string());
-                let mut arguments = vec![value.get_name(), &group, &case, &calibration];
-                arguments.extend(args.quick.then_some("--quick"));
-                run_in_child(&arguments)
-            })?;
-            rows.extend(measured);
         }
     }
-    Ok(rows)
+    selected
+}
+
+impl Selected {
+    fn run(&mut self, peers: &Peers, scale: Scale, rounds: usize) -> Result<(), String> {
+        eprintln!("{}: {} ...", self.group.workload, self.group.rows[0].name);
+        let workload = self.workload.to_possible_value().expect("none is skipped");
+        let index = self.index.to_string();
+        let calibration = format!("--steps-per-ms={}", scale.steps_per_ms);
+        for _ in 0..rounds {
+            self.group.run_round(peers, |case| {
+                let case = case.to_string();
+                let mut arguments = vec![workload.get_name(), &index, &case, &calibration];
+                arguments.extend(scale.quick.then_some("--quick"));
+                run_in_child(&arguments)
+            })?;
+        }
+        Ok(())
+    }
 }

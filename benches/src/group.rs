@@ -22,7 +22,9 @@ pub(crate) struct Group {
     pub(crate) workload: &'static str,
     pub(crate) cases: Vec<Case>,
     pub(crate) rows: Vec<RowSpec>,
-    max_rounds: usize,
+    /// The readings of each round so far, by the case's label.
+    readings: HashMap<String, Vec<Vec<f64>>>,
+    rounds: usize,
 }
 
 impl Group {
@@ -32,7 +34,8 @@ impl Group {
             workload,
             cases: Vec::new(),
             rows: Vec::new(),
-            max_rounds: usize::MAX,
+            readings: HashMap::new(),
+            rounds: 0,
         };
         peers
             .iter()
@@ -53,14 +56,6 @@ impl Group {
         self
     }
 
-    /// Limits the rounds if a case has this many watchers: registering a million takes seconds.
-    pub(crate) fn with_watchers(mut self, watchers: usize) -> Self {
-        if watchers >= 1_000_000 {
-            self.max_rounds = 3;
-        }
-        self
-    }
-
     /// Adds the row, and a second one without goals for another configuration of kvwatch.
     pub(crate) fn row_and_variant(self, row: RowSpec, variant: &'static str, job: &Job) -> Self {
         let name = format!("{}; {variant}", row.name);
@@ -75,34 +70,38 @@ impl Group {
         self.rows.iter().any(|row| row.name.contains(text))
     }
 
-    /// Runs all rounds. `run_case` runs the case with an index once and returns its readings.
-    pub(crate) fn run(
-        &self,
+    /// Whether the summary shows one of its rows.
+    pub(crate) fn has_headline(&self) -> bool {
+        self.rows.iter().any(|row| row.headline.is_some())
+    }
+
+    /// Runs one more round. `run_case` runs the case with an index once and returns its readings.
+    pub(crate) fn run_round(
+        &mut self,
         peers: &Peers,
-        rounds: usize,
         run_case: impl Fn(usize) -> Result<Vec<f64>, String>,
-    ) -> Result<Vec<Row>, String> {
-        let mut readings: HashMap<&str, Vec<Vec<f64>>> = HashMap::new();
-        for round in 0..rounds.min(self.max_rounds) {
-            // Each round starts with the next case, so that none is always first.
-            let order = self.cases.iter().enumerate().cycle().skip(round);
-            for (index, case) in order.take(self.cases.len()) {
-                if peers.contains(case.peer) && self.shows(case) {
-                    let run = run_case(index)?;
-                    readings.entry(&case.label).or_default().push(run);
-                }
+    ) -> Result<(), String> {
+        // Each round starts with the next case, so that none is always first.
+        let order = self.cases.iter().enumerate().cycle().skip(self.rounds);
+        for (index, case) in order.take(self.cases.len()) {
+            if peers.contains(case.peer) && self.shows(case) {
+                let rounds = self.readings.entry(case.label.clone()).or_default();
+                rounds.push(run_case(index)?);
             }
         }
+        self.rounds += 1;
+        Ok(())
+    }
+
+    /// The rows, with the readings of all rounds so far.
+    pub(crate) fn results(&self) -> Vec<Row> {
         let estimate = |label: &str, reading: usize| {
-            let runs = readings.get(label)?.iter();
+            let runs = self.readings.get(label)?.iter();
             let rounds = runs.filter_map(|run| run.get(reading).copied());
             Estimate::new(rounds.collect())
         };
-        let rows = self
-            .rows
-            .iter()
-            .map(|row| self.measured(row, |label| estimate(label, row.reading)));
-        Ok(rows.collect())
+        let measured = |row: &RowSpec| self.measured(row, |label| estimate(label, row.reading));
+        self.rows.iter().map(measured).collect()
     }
 
     /// Whether a row shows this case.

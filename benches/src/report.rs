@@ -29,24 +29,23 @@ pub(crate) struct Report {
 
 impl Report {
     pub(crate) fn new(rows: Vec<Row>, rounds: usize, quick: bool, machine: &Machine) -> Self {
+        let warning = if quick {
+            " This was a quick run: its figures do not count."
+        } else {
+            ""
+        };
         Self {
             rows,
             rounds,
             quick,
-            machine: machine.describe(),
+            machine: machine.describe() + warning,
         }
     }
 
     /// The table, with aligned columns so that it reads as plain text too.
     pub(crate) fn markdown(&self, peers: &Peers) -> String {
-        let quick = if self.quick {
-            " This was a quick run: its figures do not count."
-        } else {
-            ""
-        };
         format!(
-            "Medians over {} rounds, in which the peers of a row took turns, on {}{quick}\n\n{}{}",
-            self.rounds,
+            "Medians over the rounds, in which the peers of a row took turns, on {}\n\n{}{}",
             self.machine,
             table::markdown(&self.rows, peers),
             sweep::means(&self.rows)

@@ -264,15 +264,4 @@ impl Row {
         }
         self.peers.iter().find(|peer| peer.0 == name)?.1.as_ref()
     }
-
-    /// Appends the rounds of a later run of this row.
-    pub(crate) fn add_run(&mut self, later: Self) {
-        let estimates = self.peers.iter_mut().map(|peer| &mut peer.1);
-        let later_estimates = later.peers.into_iter().map(|peer| peer.1);
-        let pairs = estimates.zip(later_estimates);
-        for (estimate, later) in pairs.chain([(&mut self.ours, later.ours)]) {
-            let runs = estimate.take().into_iter().chain(later);
-            *estimate = Estimate::new(runs.flat_map(|run| run.rounds).collect());
-        }
-    }
 }

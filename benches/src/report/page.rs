@@ -88,9 +88,17 @@ const PEERS: [(&str, &str); 6] = [
 /// The rows that matter most, with their command and hardware.
 pub(super) fn summary(rows: &[Row], rounds: usize, machine: &str) -> String {
     format!(
-        "`make bench W='--summary --rounds {rounds}'` measures these rows: medians of three runs of {rounds} rounds each, on {machine}\n\n{}",
+        "`make bench W='--summary --rounds {rounds}'` measures these rows: medians of three runs of {} each, on {machine}\n\n{}",
+        rounds_in_words(rounds),
         summary::render(rows, |peer| !CHANNELS.contains(&peer)),
     )
+}
+
+fn rounds_in_words(rounds: usize) -> String {
+    match rounds {
+        1 => "one round".to_owned(),
+        _ => format!("{rounds} rounds"),
+    }
 }
 
 /// The README's section.
@@ -134,10 +142,14 @@ pub(super) fn with_section(page: &str, heading: &str, text: &str) -> String {
 
 /// The appendix. `plots` are the names of the files beside it.
 pub(super) fn appendix(rows: &[Row], plots: &[&str], rounds: usize, machine: &str) -> String {
+    let rounds = match rounds {
+        1 => "one round".to_owned(),
+        _ => format!("{rounds} rounds of the summary's comparisons, and one round of the others"),
+    };
     let mut page = format!(
         "# Appendix: all benchmarks of the engine\n\n[Benchmarks](../{FILE}) has the rows that matter most.\n\n\
-         `make bench` writes this page from three runs. Each run has {rounds} rounds of the comparisons that the summary shows, and one round\n\
-         of all others. The figures are medians over the rounds of all runs, on {machine}\n{METHOD}",
+         `make bench` writes this page from three runs. Each run has {rounds}.\n\
+         The figures are medians over the rounds of all runs, on {machine}\n{METHOD}",
     );
     for workload in Workload::value_variants() {
         let value = workload.to_possible_value().expect("none is skipped");

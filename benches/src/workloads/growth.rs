@@ -28,6 +28,8 @@ fn group(scale: Scale, kind: WatchKind, kind_name: &str, plot: &'static str) -> 
         WatchKind::Prefix => &[OURS, D_ENGINE],
     };
     for &count in &counts {
+        // The peers need gigabytes and many seconds to register a million watchers.
+        let peers = if count < 1_000_000 { peers } else { &[OURS] };
         let labels: Vec<String> = peers.iter().map(|peer| label(peer, count)).collect();
         for &peer in peers {
             group = group.case(label(peer, count), peer, job(scale, kind, count));
@@ -42,7 +44,7 @@ fn group(scale: Scale, kind: WatchKind, kind_name: &str, plot: &'static str) -> 
         if count == counts[counts.len() - 1] {
             row = row.at_most(MAX_GROWTH, &[&label(OURS, counts[0])]);
         }
-        group = group.with_watchers(count).row(row);
+        group = group.row(row);
     }
     group
 }

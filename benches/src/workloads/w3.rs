@@ -7,17 +7,15 @@ use crate::peers::names::*;
 use crate::row::{RowSpec, Unit};
 
 /// The number of keys, and the goal as a multiple of d-engine's figure.
-const GOALS: [(usize, f64); 4] = [(1000, 5.0), (10_000, 5.0), (100_000, 3.5), (1_000_000, 2.5)];
+const GOALS: [(usize, f64); 3] = [(1000, 5.0), (10_000, 5.0), (100_000, 3.5)];
 
 /// Only this number of keys is measured for peers whose cost grows with every watcher.
 const LINEAR_PEERS_KEYS: usize = 1000;
 
 pub(super) fn groups(scale: Scale) -> Vec<Group> {
-    let counts = GOALS.map(|goal| goal.0);
-    scale
-        .watchers(&counts)
-        .zip(GOALS)
-        .map(|(watchers, (_, factor))| {
+    GOALS
+        .into_iter()
+        .map(|(watchers, factor)| {
             let job = |events, warm_up| {
                 Job::ManyKeys(ManyKeys {
                     kind: WatchKind::Exact,
@@ -26,8 +24,7 @@ pub(super) fn groups(scale: Scale) -> Vec<Group> {
                     warm_up,
                 })
             };
-            let mut group = Group::new("W3", &job(200_000, true), &[OURS, D_ENGINE, DIRECT])
-                .with_watchers(watchers);
+            let mut group = Group::new("W3", &job(200_000, true), &[OURS, D_ENGINE, DIRECT]);
             let name = format!("one watcher per key, {} keys", abbreviate(watchers));
             let mut row = RowSpec::new(name, Unit::Events, OURS)
                 .headline(
@@ -45,7 +42,7 @@ pub(super) fn groups(scale: Scale) -> Vec<Group> {
             }
             group.row_and_variant(row, OURS_NOT_INLINE, &job(200_000, true))
         })
-        .chain(counts[..3].iter().map(|&watchers| in_step(scale, watchers)))
+        .chain(GOALS.map(|(watchers, _)| in_step(scale, watchers)))
         .chain([1000, 100_000].map(|tasks| waiting_tasks(scale, tasks)))
         .collect()
 }

@@ -22,9 +22,7 @@ pub(super) fn groups(scale: Scale) -> Vec<Group> {
                 .beside([D_ENGINE])
                 .at_most(0.25, &[D_ENGINE])
                 .plot("Lookup among prefixes", prefixes);
-            Group::new("W6", &job, &peers)
-                .with_watchers(prefixes)
-                .row(row)
+            Group::new("W6", &job, &peers).row(row)
         })
         .collect();
     let prefixes = 100_000;

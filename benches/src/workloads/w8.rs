@@ -17,25 +17,26 @@ const LOADS: [(usize, u32); 5] = [
 ];
 /// Each round publishes for this part of a second.
 const PART_OF_SECOND: usize = 3;
-/// Rounds with many threads are shorter: peers that cannot keep the rate need seconds for these events.
-const MANY_THREADS_EVENTS: usize = 3_000;
 
 pub(super) fn groups(scale: Scale) -> Vec<Group> {
     let kinds = [
         (ReceiverKind::Thread, "blocking"),
         (ReceiverKind::Task, "tokio tasks"),
     ];
-    let groups = LOADS.into_iter().flat_map(|(watchers, rate)| {
-        kinds.map(|(receiver, name)| group(scale, watchers, rate, receiver, name))
-    });
-    groups.collect()
+    let mut groups = Vec::new();
+    for (watchers, rate) in LOADS {
+        for (receiver, name) in kinds {
+            // The workload `threads` has many threads that block.
+            if watchers == 1 || receiver == ReceiverKind::Task {
+                groups.push(group(scale, watchers, rate, receiver, name));
+            }
+        }
+    }
+    groups
 }
 
 fn group(scale: Scale, watchers: usize, rate: u32, receiver: ReceiverKind, name: &str) -> Group {
-    let mut events = rate as usize / PART_OF_SECOND;
-    if watchers > 1 && receiver == ReceiverKind::Thread {
-        events = MANY_THREADS_EVENTS.min(events / 3);
-    }
+    let events = rate as usize / PART_OF_SECOND;
     let job = Job::Latency(Latency {
         receiver,
         watchers,
