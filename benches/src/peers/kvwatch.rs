@@ -1,6 +1,5 @@
 //! kvwatch.
 
-use std::future::poll_fn;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -187,7 +186,7 @@ impl Output for Watcher {
     }
 
     async fn recv_async(&mut self) -> u64 {
-        let received = poll_fn(|cx| self.poll_recv(cx)).await;
+        let received = Watcher::recv_async(self).await;
         received.expect("nothing is lost").revision()
     }
 
@@ -199,6 +198,10 @@ impl Output for Watcher {
                 Err(_) => return None,
             }
         }
+    }
+
+    fn recv_lossy_blocking(&mut self) -> Option<u64> {
+        Some(self.iter().find_map(Result::ok)?.revision())
     }
 
     fn drain(&mut self, each: &mut impl FnMut(u64)) {

@@ -1,9 +1,9 @@
-//! The apply loop of an idle Raft node, in both setups, beside two designs on tokio's channels, and commits that await.
+//! The apply loop of an idle Raft node, in both setups, beside d-engine and two designs on tokio's channels.
 
 use super::scale::Scale;
 use crate::group::Group;
-use crate::jobs::{Apply, Commits, Job, Shape};
-use crate::peers::names::{DIRECT, OURS, OURS_AS_TASK, ROUTER};
+use crate::jobs::{Apply, Job, Shape};
+use crate::peers::names::{D_ENGINE, DIRECT, OURS, OURS_AS_TASK, ROUTER};
 use crate::row::{RowSpec, Unit};
 
 /// Keys, watchers per key, and entries per chunk.
@@ -45,7 +45,11 @@ pub(super) fn groups(scale: Scale) -> Vec<Group> {
         format!("{keys} × {watchers} watchers, chunks of {entries}")
     });
     let names = ["geometric mean".to_owned()].into_iter().chain(names);
-    let mut group = Group::new("Apply", &job, &[OURS, OURS_AS_TASK, ROUTER, DIRECT]);
+    let mut group = Group::new(
+        "Apply",
+        &job,
+        &[OURS, OURS_AS_TASK, D_ENGINE, ROUTER, DIRECT],
+    );
     for (shape, name) in names.enumerate() {
         for (ours, setup, headlines) in [
             (OURS, "default", DEFAULT_HEADLINES),
@@ -59,7 +63,7 @@ pub(super) fn groups(scale: Scale) -> Vec<Group> {
                 );
                 let mut row = row
                     .reading(shape * READINGS.len() + nth)
-                    .beside([ROUTER, DIRECT])
+                    .beside([D_ENGINE, ROUTER, DIRECT])
                     .headline(headlines.get(nth).copied().filter(|_| shape == 0));
                 if shape == 0 && ours == OURS_AS_TASK {
                     row = row.at_most(goal, &[ROUTER]);
@@ -68,20 +72,5 @@ pub(super) fn groups(scale: Scale) -> Vec<Group> {
             }
         }
     }
-    vec![group, commits(scale, 1), commits(scale, 10_000)]
-}
-
-fn commits(scale: Scale, callers: usize) -> Group {
-    let job = |has_committer| {
-        Job::Commits(Commits {
-            has_committer,
-            callers,
-            commits: scale.of(100_000),
-        })
-    };
-    let mutex = "kvwatch, plain mutex";
-    let name = format!("a commit through a Committer, callers: {callers}");
-    Group::new("Apply", &job(true), &[OURS])
-        .case(mutex, OURS, job(false))
-        .row(RowSpec::new(name, Unit::Nanoseconds, OURS).beside([mutex]))
+    vec![group]
 }
