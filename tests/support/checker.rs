@@ -230,6 +230,10 @@ impl Checker<'_> {
             .count();
         self.last_revision = to;
         self.due_lag.take_if(|due| *due <= to);
+        if reason == LagReason::StaleRead {
+            // This lag can end within a resync, like the read or the start that it leads to.
+            self.start = to + 1;
+        }
         Ok(())
     }
 

@@ -164,7 +164,7 @@ async fn sends_no_progress_within_a_transaction() {
     let mut store = Store::new();
     store.put("other", "1");
     let puts = (0..20_000).map(|key| Change::put(format!("k/{key}"), vec![b'x'; 100]));
-    store.publisher.publish_transaction(puts).unwrap();
+    store.publisher.publish_transactions([(2, puts)]).unwrap();
     store.publisher.flush(HANG).unwrap();
     let mut events = Events::open(&store.feed().public(), "prefix=k/&after=1-0&progress=10").await;
     events.expect(&["hello#1-0", "changes"]).await;
