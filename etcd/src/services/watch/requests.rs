@@ -190,10 +190,8 @@ impl<H: Host> WatchStream<H> {
                 Ok(())
             }
             Err(WatchError::Compacted { oldest, .. }) => {
-                // Clients resume at the compacted revision or at the next one. A start at the clock serves both.
-                let start = (self.history.clock_start).filter(|start| start + 1 == oldest);
                 self.send(created(id, self.history.hub.revision()));
-                self.send(compacted(id, start.unwrap_or(oldest)));
+                self.send(compacted(id, oldest));
                 Ok(())
             }
             Err(WatchError::Closed(EndReason::SourceReset)) => self.create_later(request),
@@ -270,7 +268,11 @@ impl<H: Host> WatchStream<H> {
                 };
                 Ok((Feed::Hub(watcher), revision))
             }
-            Err(refused @ WatchError::Compacted { .. }) => {
+            Err(WatchError::Compacted { requested, oldest }) => {
+                // Clients resume at the compacted revision or at the next one. A start at the clock serves both.
+                let start = (self.history.clock_start).filter(|start| start + 1 == oldest);
+                let oldest = start.unwrap_or(oldest);
+                let refused = WatchError::Compacted { requested, oldest };
                 let earlier = self.host.read_earlier(&self.token, request);
                 Ok((Feed::Earlier(earlier.ok_or(refused)?), now))
             }
