@@ -1,6 +1,9 @@
 """A consumer that hides columns shows a name only if the catalog proves it. Otherwise it stops, and `--earlier` answers."""
 
+import re
+
 from cluster import RECENT
+from processes import eventually
 from slots import SlotTest
 
 MASK = "ALTER TABLE t DROP ssn; ALTER TABLE t RENAME masked TO ssn"
@@ -94,7 +97,7 @@ class EarlierTest(SlotTest):
         self.assertEqual(self.question(url=self.reader), "public.t=id,?ssn,?masked")
 
     def test_new_type_can_revive_an_old_drop(self):
-        self.assert_asks("name,masked", [RETYPE], "id,-n,?name,?ssn,?masked", "id,-n,name,-ssn,masked", ROW)
+        self.assert_asks("name,masked", [RETYPE], "id,-n,?name,-ssn,?masked", "id,-n,name,-ssn,masked", ROW)
 
     def test_added_columns_stop_nobody(self):
         add = """ALTER TABLE t ADD twice int GENERATED ALWAYS AS (id) STORED, ADD token text, ADD e text;
@@ -120,6 +123,61 @@ class EarlierTest(SlotTest):
         self.assert_asks("title", ["ALTER TABLE t RENAME name TO title; REVOKE SELECT(masked) ON t FROM reader; ALTER TABLE t DROP masked"],
                          "id,-n,?name,-ssn,?masked", "id,n,name,ssn,-masked", {"id": 1, "name": "ada"})
 
+    def test_answer_overrules_no_later_revocation(self):
+        self.execute("CREATE TABLE t(id int PRIMARY KEY, x text, email text); GRANT SELECT(id, email) ON t TO reader")
+        self.install("t")
+        self.execute("ALTER TABLE t DROP x, ADD e text; GRANT SELECT(e) ON t TO reader; INSERT INTO t VALUES(1, 'a@b', 'new')")
+        self.assertEqual(self.question(url=self.reader), "public.t=id,email,?e")
+        self.execute("REVOKE SELECT(email) ON t FROM reader; INSERT INTO t VALUES(2, 'hidden', 'new')")
+        self.assertEqual(self.rows("--earlier=t=id,email,e", url=self.reader), [{"id": 1, "e": "new"}, {"id": 2, "e": "new"}])
+        self.execute("GRANT SELECT(e) ON t TO reader; INSERT INTO t VALUES(3, 'hidden', 'new'); GRANT SELECT(email) ON t TO reader")
+        self.assertEqual(self.rows("--columns=t=e", "--earlier=t=id,email,e", url=self.reader), [{"id": 3, "e": "new"}])
+
+    def test_answer_shows_no_recreated_secret(self):
+        migration = "ALTER TABLE t DROP ssn, ADD ssn text, ADD x text; GRANT SELECT(x) ON t TO reader; UPDATE t SET ssn = 'hidden'"
+        for flags, url in self.consumers("name,masked,x", migration):
+            lines = self.answer(*flags, "--earlier=t=id,-n,name,-ssn,masked", url=url)
+            self.assertEqual([line["row"] for line in lines], [ROW, {**ROW, "x": None}])
+
+    def test_narrowed_publication_delivers_no_secret(self):
+        migration = """ALTER TABLE t RENAME ssn TO ssn_old; ALTER TABLE t RENAME masked TO ssn;
+            ALTER PUBLICATION slot_mail_kvwatch SET TABLE t(id, n, name, ssn)"""
+        for flags, url in self.consumers("name,ssn", migration):
+            self.install("t", status=1)
+            self.assertEqual(self.question(*flags, url=url), "public.t=id,-n,name,?ssn,?masked")
+            self.assertEqual(self.rows(*flags, "--earlier=t=id,-n,name,-ssn,masked", url=url), [ROW])
+
+    def test_renamed_key_is_found_after_an_old_drop(self):
+        self.execute("""CREATE TABLE t(x int, id int PRIMARY KEY, ssn text, n int); ALTER TABLE t DROP x, REPLICA IDENTITY FULL;
+            GRANT SELECT(id, n) ON t TO reader""")
+        self.install("t")
+        self.execute("INSERT INTO t VALUES(1, 'hidden', 2); ALTER TABLE t RENAME id TO uid")
+        [line] = self.drain("--earlier=t=id,-ssn,n", url=self.reader)
+        self.assertEqual((line["key"], line["row"]), ("t/1", {"id": 1, "n": 2}))
+
+    def test_flag_can_go_after_a_checkpoint(self):
+        self.after_insert()
+        self.drain(url=self.reader)
+        self.execute("ALTER TABLE t DROP ssn, ADD e text; GRANT SELECT(e) ON t TO reader; UPDATE t SET e = 'new'")
+        flag = "--earlier=" + self.question(url=self.reader).replace("?", "")
+        self.assertRegex(self.messages, "harmless.*idle slot.*before and after.*several questions.*CHECKPOINT")
+        self.assertEqual(self.rows(flag, url=self.reader), [{**ROW, "e": "new"}])
+
+        def passes_without_flag():
+            self.execute("CHECKPOINT")
+            self.drain(flag, url=self.reader)
+            self.execute("UPDATE t SET n = n + 1")
+            return self.rows(url=self.reader, status=None) == [{**ROW, "e": "new"}]
+
+        eventually(passes_without_flag)
+
+    def test_printed_grant_opens_no_secret(self):
+        self.after_insert()
+        for column, flags in [("name", ["--columns=t=name,masked"]), ("id", [])]:
+            self.execute(f"UPDATE t SET n = 1; REVOKE SELECT({column}) ON t FROM reader")
+            self.execute(re.search("`(GRANT .*?)`", self.refusal(*flags, url=self.reader))[1])
+            self.assertEqual(self.rows(url=self.reader)[-1], ROW)
+
     def test_answer_covers_only_its_own_names(self):
         self.after_insert("ALTER TABLE t RENAME name TO title")
         for other in ["events=id,n,name,ssn,masked", "t=id,n,name,ssn", "t=id,n,name,masked,ssn"]:
@@ -132,7 +190,8 @@ class EarlierTest(SlotTest):
     def test_unfinished_answers_are_refused(self):
         self.after_insert("ALTER TABLE t RENAME name TO title")
         printed = self.question(url=self.reader)
-        self.assertRegex(self.messages, 'may have renamed column "title".*drops that name\'s values.*Remove the flag once')
+        self.assertRegex(self.messages, "drops that name's values")
+        self.assertNotIn("title", self.messages)
         for answers, remedy in [
             ([printed], "delete each `?`"),
             ([printed.replace("?", "-?")], "delete each `?`"),
@@ -171,3 +230,14 @@ class EarlierTest(SlotTest):
 
 class RecentEarlierTest(EarlierTest):
     programs = RECENT
+
+    def test_unpublished_generated_column_stops_nobody(self):
+        self.execute("""CREATE TABLE t(id int PRIMARY KEY, s text, a text, g int GENERATED ALWAYS AS (id) STORED);
+            GRANT SELECT(id, a) ON t TO reader""")
+        self.install("t")
+        # `pg_upgrade` leaves this option.
+        self.execute("ALTER PUBLICATION slot_mail_kvwatch SET (publish_generated_columns = none)")
+        self.install("t", status=1)
+        self.assertEqual(self.execute("SELECT pubgencols FROM pg_publication"), "n")
+        self.execute("ALTER TABLE t ADD e text; GRANT SELECT(e) ON t TO reader; INSERT INTO t(id, s, a, e) VALUES(1, 'hidden', 'a', 'e')")
+        self.assertEqual(self.rows(url=self.reader), [{"id": 1, "a": "a", "e": "e"}])

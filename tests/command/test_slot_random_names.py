@@ -1,6 +1,6 @@
 """Random walks over migrations and grants while changes wait, with an operator who answers each stop truthfully.
 
-No hidden value is delivered, each stop has a remedy, and a value is missing only if the operator has hidden its name, or its column is
+No hidden value is delivered, each stop has a remedy, and a value is missing only if the answer hides its name, or its column is
 no longer shown. HISTORIES=n runs more walks, and SEED=n chooses the first.
 """
 
@@ -90,6 +90,9 @@ class Walk:
             self.test.assertNotIn(names, hidden_names, "the answer did not help")
             alike = [self.written[key] for key in self.waiting if tuple(self.written[key]) == names]
             hidden_names[names] = {item[1:] for item in items if item[0] == "?" and any(row[item[1:]].is_secret for row in alike)}
+            # No answer shows a name that a hidden column has in the same place today.
+            in_place = os.path.commonprefix([names, tuple(column.name for column in self.columns)])
+            hidden_names[names] |= {column.name for column in self.columns[: len(in_place)] if not column.is_shown}
             marked = [item.replace("?", "-" if item[1:] in hidden_names[names] else "") for item in items]
             flags.append(f"--earlier=t=id,{','.join(marked)}")
         self.test.assertEqual(self.waiting, set())

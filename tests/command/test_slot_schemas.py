@@ -44,6 +44,16 @@ class SchemaTest(SlotTest):
         self.execute("TRUNCATE z.t")
         self.assertEqual(summary(self.drain()), ["put a.t/1", "reset", "ready", "put z.t/2", "truncate z.t"])
 
+    def test_new_key_elsewhere_keeps_the_new_name(self):
+        self.order_load("a.t", "events")
+        self.drain()
+        self.execute("INSERT INTO a.t VALUES(1)")
+        self.execute(RENAME)
+        self.order_load()
+        self.execute("INSERT INTO z.t VALUES(2)")
+        self.execute("ALTER TABLE events DROP CONSTRAINT events_pkey, ADD PRIMARY KEY(body)")
+        self.assertEqual([line for line in summary(self.drain(status=1)) if line.startswith("put")], ["put a.t/1", "put z.t/2"])
+
     def test_plain_slot_gets_the_new_name(self):
         self.install("a.t")
         tail = self.tail(self.url, "--slot=mail")

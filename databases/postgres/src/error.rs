@@ -65,14 +65,14 @@ pub enum Error {
     },
     /// The role may not read a column of the primary key, or a chosen column.
     #[error(
-        "the role may not read column {column:?} of table {table}: run `{grant}`, or grant single columns"
+        "the role may not read column {column:?} of table {table}: run `{grant}`, or grant all columns that it may show"
     )]
     NotGranted {
         /// The name, with SQL's quoting.
         table: String,
         /// The first column that is needed and not granted.
         column: String,
-        /// A statement that grants all columns.
+        /// A statement that grants this column, or the whole table if the role may read none of its columns.
         grant: String,
     },
     /// No table was named.

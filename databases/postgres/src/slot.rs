@@ -185,7 +185,7 @@ impl Slot {
     ///
     /// After a migration, a consumer that hides columns may stop with [`Table`](Error::Table). That error prints this text after
     /// `--earlier`, with a `?` before each name that may have meant a hidden column. Delete the `?` to show the name, or replace it by
-    /// `-` to drop its values. Call this for each such error, and remove the calls once the consumer has caught up.
+    /// `-` to drop its values. Call this for each such error, and remove the calls before the table's next migration.
     ///
     /// # Errors
     /// [`Invalid`](Error::Invalid) if the text is malformed, still has a `?`, or contradicts an earlier call.

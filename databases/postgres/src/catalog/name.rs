@@ -52,6 +52,17 @@ impl Name {
         )
     }
 
+    /// The error for a needed column. If the role reads some columns, a grant of the whole table would open the hidden ones.
+    pub(crate) fn not_granted(&self, column: &str, role: &str, reads_any: bool) -> Error {
+        let list = format!("({})", escape_identifier(column));
+        let list = if reads_any { &list } else { "" };
+        Error::NotGranted {
+            table: self.to_string(),
+            column: column.to_owned(),
+            grant: format!("GRANT SELECT{list} ON {} TO {role}", self.sql()),
+        }
+    }
+
     /// An expression for the table's oid, which is NULL if there is no such table.
     pub(crate) fn oid(&self) -> String {
         format!("to_regclass({})::oid", escape_literal(&self.sql()))

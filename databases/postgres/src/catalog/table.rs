@@ -398,7 +398,7 @@ impl Table {
     }
 
     /// Fails unless a column that is chosen, or is in the key, can be published.
-    fn check_needed(&self, row: &ColumnRow, chosen: &Columns) -> Result<(), Error> {
+    fn require(&self, row: &ColumnRow, all: &[ColumnRow], chosen: &Columns) -> Result<(), Error> {
         let [name, _, _, is_generated, is_readable, unlisted_by, role, ..] = row;
         if is_generated == "t" {
             return Err(self.unfit(format!(
@@ -412,11 +412,8 @@ impl Table {
             )));
         }
         if is_readable != "t" {
-            return Err(Error::NotGranted {
-                table: self.name.to_string(),
-                column: name.clone(),
-                grant: format!("GRANT SELECT ON {} TO {role}", self.name.sql()),
-            });
+            let reads_any = all.iter().any(|[_, _, _, _, readable, ..]| readable == "t");
+            return Err(self.name.not_granted(name, role, reads_any));
         }
         if !unlisted_by.is_empty() {
             return Err(self.unfit(format!(
@@ -456,7 +453,7 @@ impl Table {
             ] = row.clone();
             let is_needed = chosen.required().contains(&name) || !in_key.is_empty();
             if is_needed {
-                self.check_needed(row, chosen)?;
+                self.require(row, all, chosen)?;
             }
             if is_generated != "t" && unlisted_by.is_empty() {
                 self.streamed.push((name.clone(), number(&declared)?));

@@ -41,12 +41,10 @@ pub(super) struct CurrentColumn {
     is_generated: bool,
     /// Whether the slot's publication has it in its list of columns, or has no list.
     pub(super) is_published: bool,
-    /// Whether new changes have it. From PostgreSQL 18 on, they have the stored generated columns too.
+    /// Whether new changes have it. From PostgreSQL 18 on, a publication can have stored generated columns.
     is_streamed: bool,
     /// Whether it was last altered or granted before all changes of the slot, which therefore know it by this name.
     is_settled: bool,
-    /// Whether a column before it was ever dropped, or the table was replaced.
-    may_have_moved: bool,
     /// Its place in the key.
     in_key: Option<usize>,
 }
@@ -147,16 +145,11 @@ impl Access {
         table: &Name,
         mut key: impl Iterator<Item = &'a str>,
     ) -> Result<(), Error> {
-        let Some(hidden) =
-            key.find(|name| self.column(name).is_some_and(|column| !column.is_readable))
-        else {
-            return Ok(());
-        };
-        Err(Error::NotGranted {
-            table: table.to_string(),
-            column: hidden.to_owned(),
-            grant: format!("GRANT SELECT ON {} TO {}", table.sql(), self.role),
-        })
+        let reads_any = self.columns.iter().any(|column| column.is_granted);
+        match key.find(|name| self.column(name).is_some_and(|column| !column.is_readable)) {
+            Some(hidden) => Err(table.not_granted(hidden, &self.role, reads_any)),
+            None => Ok(()),
+        }
     }
 
     pub(super) fn column(&self, name: &str) -> Option<&CurrentColumn> {
@@ -188,18 +181,23 @@ impl Access {
         if !column.is_streamed {
             return !names.contains(&&*column.name);
         }
-        // Only a drop moves a column, and new columns come last. The earlier names must agree as well, because a wider column
-        // list or `DROP EXPRESSION` inserts a column into the stream, and the catalog keeps no trace of either.
-        let up_to_it = self
-            .columns
-            .iter()
-            .filter(|own| own.is_streamed && own.number <= column.number);
-        !self.has_drop_before(column) && up_to_it.zip(names).all(|(own, name)| own.name == *name)
+        // Only a drop moves a column to the left, and new columns come last.
+        !self.has_drop_before(column) && self.is_in_place(column, names)
     }
 
+    /// Whether the `names` up to this column are today's. The earlier names count, because a wider column list inserts a column.
+    pub(super) fn is_in_place(&self, column: &CurrentColumn, names: &[&str]) -> bool {
+        let is_up_to_it = |own: &&CurrentColumn| own.is_streamed && own.number <= column.number;
+        let mut pairs = self.columns.iter().filter(is_up_to_it).zip(names);
+        !self.is_replaced && column.is_streamed && pairs.all(|(own, name)| own.name == *name)
+    }
+
+    /// A narrower column list drops a column from the stream too, which matters only if that column may have had another name.
     /// On PostgreSQL 15.20, a change of type renews the `xmin` of all later columns, so even an old drop can count.
-    pub(super) fn has_drop_before(&self, column: &CurrentColumn) -> bool {
-        self.dropped.iter().any(|number| *number < column.number)
+    fn has_drop_before(&self, column: &CurrentColumn) -> bool {
+        let mut earlier = self.columns.iter().filter(|own| own.number < column.number);
+        earlier.any(|own| !own.is_published && !own.is_settled)
+            || self.dropped.iter().any(|number| *number < column.number)
     }
 
     /// Whether this column is generated, and its name has that meaning among the `names` of a change.
@@ -229,7 +227,8 @@ impl Access {
             if let Some(place) = column.in_key {
                 let named = names.iter().position(|name| *name == column.name);
                 let is_gone = names.get(nth).is_some_and(|name| !self.has_column(name));
-                let renamed = (is_gone && !column.may_have_moved).then_some(nth);
+                let may_have_moved = self.is_replaced || self.has_drop_before(column);
+                let renamed = (is_gone && !may_have_moved).then_some(nth);
                 key.push((place, named.or(renamed)?));
             }
         }
@@ -268,8 +267,8 @@ fn query(tables: &[Subject<'_>], slot: &SlotName) -> String {
                     'is_settled', ({is_recent}) IS FALSE,
                     'is_granted', is_granted,
                     'is_published', is_published,
-                    'is_streamed', is_published AND (attgenerated = '' OR attgenerated = 's' AND current_setting('server_version_num')::int >= 180000),
-                    'may_have_moved', attnum <> row_number() OVER (ORDER BY attnum) OR c.oid <> wanted.id,
+                    'is_streamed', is_published AND (attgenerated = '' OR attgenerated = 's' AND (prattrs IS NOT NULL
+                        OR EXISTS(SELECT FROM pg_publication p WHERE pubname = '{publication}' AND to_jsonb(p) ->> 'pubgencols' = 's'))),
                     'in_key', array_position(key, attnum), 'is_readable', is_granted AND {unlisted_by} IS NULL)
                 FROM pg_attribute, LATERAL (SELECT has_column_privilege(attrelid, attnum, 'SELECT')
                     AND has_schema_privilege(relnamespace, 'USAGE'),

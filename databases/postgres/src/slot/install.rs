@@ -124,7 +124,8 @@ fn is_load_due(state: &State, new_tables: &[Table]) -> bool {
     match publication.order() {
         Order::Never => false,
         Order::Owed => true,
-        Order::At(_) => has_gap || publication.needs_whole_load() || !new_tables.is_empty(),
+        Order::At(_) if has_gap || !new_tables.is_empty() => true,
+        Order::At(_) => publication.differs_by(&[Difference::Name, Difference::Key]),
     }
 }
 

@@ -33,9 +33,10 @@ pub(super) struct Proof<'a> {
 impl Proof<'_> {
     /// Says what the catalog proves about one of the names.
     pub(super) fn judge(&self, name: &str) -> Verdict {
-        let Grant { access, chosen, .. } = self.grant;
+        let (Grant { access, chosen, .. }, names) = (self.grant, self.names);
+        let is_proven = |column| self.is_current || access.proves(column, names);
         match access.column(name) {
-            Some(column) if access.is_generated_in(column, self.names) => Verdict::Hidden,
+            Some(column) if access.is_generated_in(column, names) => Verdict::Hidden,
             _ if access.shows_all(chosen) => Verdict::Shown,
             // The catalog has nothing left of a dropped table, so names decide, with the rights to its successor.
             Some(column) if access.is_replaced && access.shows(column, chosen) => Verdict::Shown,
@@ -43,12 +44,11 @@ impl Proof<'_> {
             None if access.is_replaced && access.hides_nothing() && chosen.contains(name) => {
                 Verdict::Shown
             }
-            Some(column) if self.is_current || access.proves(column, self.names) => {
-                if access.shows(column, chosen) {
-                    Verdict::Shown
-                } else {
-                    Verdict::Hidden
-                }
+            Some(column) if is_proven(column) && access.shows(column, chosen) => Verdict::Shown,
+            Some(column) if is_proven(column) => Verdict::Hidden,
+            // New changes have today's names, so an answer that could show this name would leak the hidden column.
+            Some(column) if !access.shows(column, chosen) && access.is_in_place(column, names) => {
+                Verdict::Hidden
             }
             _ => Verdict::Unproven,
         }
@@ -59,19 +59,18 @@ impl Proof<'_> {
         let Self { names, grant, .. } = *self;
         let Grant { access, chosen, .. } = grant;
         let verdicts = Vec::from_iter(names.iter().map(|name| self.judge(name)));
-        let may_have_other_name = |column: &&CurrentColumn| {
+        let may_have_other_name = |column: &CurrentColumn| {
             if access.is_replaced {
                 chosen.required().contains(&column.name) && !names.contains(&&*column.name)
             } else {
                 access.shows(column, chosen) && !access.proves(column, names)
             }
         };
-        let unclear = access.stored().find(may_have_other_name);
         let mut answer = None;
-        if let Some(column) = unclear.filter(|_| verdicts.contains(&Verdict::Unproven)) {
+        if verdicts.contains(&Verdict::Unproven) && access.stored().any(may_have_other_name) {
             let mut answers = grant.answers.iter();
             let own = answers.find(|answer| answer.is_for(self.table, names));
-            answer = Some(own.ok_or_else(|| self.ask(column))?);
+            answer = Some(own.ok_or_else(|| self.ask())?);
         }
         let mut shown = Vec::new();
         for (position, name) in names.iter().enumerate() {
@@ -101,15 +100,7 @@ impl Proof<'_> {
         Ok(shown)
     }
 
-    fn ask(&self, unclear: &CurrentColumn) -> Error {
-        let name = &unclear.name;
-        let migration = if self.grant.access.is_replaced {
-            format!("replaced the table, and renamed a column to {name:?}")
-        } else if self.grant.access.has_drop_before(unclear) {
-            format!("dropped one column, and given the name {name:?} to another")
-        } else {
-            format!("renamed column {name:?}, or a column before it")
-        };
+    fn ask(&self) -> Error {
         let items = self.names.iter().map(|name| match self.judge(name) {
             Verdict::Shown => spell(name),
             Verdict::Hidden => format!("-{}", spell(name)),
@@ -118,11 +109,14 @@ impl Proof<'_> {
         let items = Vec::from_iter(items).join(",");
         let list = quote(format!("{}={items}", with_schema(self.table)));
         let reason = format!(
-            "a migration may have {migration}, so a name in the next change may mean a hidden column. Restart the consumer with `--earlier {list}`, \
-             beside any other --earlier. First check in your migrations which columns have had each name with a `?`. If the \
-             consumer should show all of them, delete the `?`. Otherwise replace it by `-`, which also drops that name's values \
-             from all changes with exactly these names. Remove the flag once the consumer has caught up: if it is still needed, \
-             the consumer stops again, and loses nothing"
+            "a name in the next change may mean a hidden column: the catalog cannot prove which column had each name with a `?`. \
+             Renames cause this, and so do harmless migrations, such as a drop or a rewrite beside a shown column that was added, altered \
+             or granted again. An idle slot on the server keeps old migrations in view. Restart the consumer with `--earlier {list}`. \
+             The list has the change's columns in order: compare it with the table before and after each migration. If both fit, it \
+             covers both. Delete a `?` if the consumer should show every column that had the name there. Otherwise replace it by `-`, \
+             which drops that name's values from all changes with exactly these names. One migration can cause several questions, \
+             so keep any other --earlier. Remove the flags before the table's next migration, or once the consumer has caught up and \
+             has run again after a CHECKPOINT. If a flag is still needed, the consumer asks again, and loses nothing"
         );
         let table = self.table.to_string();
         Error::Table { table, reason }

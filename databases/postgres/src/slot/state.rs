@@ -206,14 +206,10 @@ impl Publication {
             .unwrap_or_default()
     }
 
-    /// Whether a table was added, was renamed or has got another key since its load was ordered.
-    pub(super) fn needs_whole_load(&self) -> bool {
-        self.tables.keys().any(|oid| {
-            matches!(
-                self.difference(*oid),
-                Some(Difference::Name | Difference::Key)
-            )
-        })
+    /// Whether a member differs from its newest load by one of these causes.
+    pub(super) fn differs_by(&self, causes: &[Difference]) -> bool {
+        let mut differences = self.tables.keys().filter_map(|oid| self.difference(*oid));
+        differences.any(|difference| causes.contains(&difference))
     }
 
     /// Compares a member with its newest load.

@@ -12,7 +12,7 @@ fn access() -> Access {
         json!({
             "name": name, "number": number, "is_readable": name != "secret", "is_generated": false,
             "is_settled": true, "is_published": true, "is_streamed": true,
-            "is_granted": name != "secret", "may_have_moved": false, "in_key": (name == "id").then_some(1),
+            "is_granted": name != "secret", "in_key": (name == "id").then_some(1),
         })
     });
     let access = json!({

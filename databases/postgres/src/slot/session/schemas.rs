@@ -9,6 +9,7 @@ use crate::catalog::PREAMBLE;
 use crate::catalog::table::number;
 use crate::error::Error;
 use crate::follow::read::END_OF_LOG;
+use crate::slot::difference::Difference;
 use crate::slot::record::Order;
 use crate::slot::state::Member;
 
@@ -24,7 +25,7 @@ impl Session {
         // The changes that follow a load must have the names of its rows.
         if let (Order::At(position), Some(publication)) =
             (self.state.order(), &self.state.publication)
-            && !publication.needs_whole_load()
+            && !publication.differs_by(&[Difference::Name])
         {
             self.schemas_since = self.schemas_since.min(position);
         }
