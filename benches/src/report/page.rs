@@ -122,8 +122,8 @@ pub(super) fn speed(rows: &[Row], machine: &str) -> String {
          and over ten others with up to 100,000 watchers.\n\n\
          - *d-engine* is the watch manager of the Raft engine `d-engine-core`.\n\
          {definitions}\n\
-         The last three rows are among kvwatch's largest losses. On an idle runtime, a publish dispatches its own events. It also wakes a second \
-         worker, so that a watcher that blocks cannot stall the publisher.\n\
+         The last three rows are among kvwatch's largest losses. On an idle tokio runtime, a publish dispatches its own events, and wakes another \
+         worker thread, which costs a system call. In return, a watcher that blocks cannot stall the publisher.\n\
          [`inline_dispatch(false)` with the dispatcher as a task](docs/library/cost.md#keep-an-apply-loop-short) shortens the apply loop's own time to {as_task}.\n\
          Two busy workers accept only about 10,000 wakes per second from other threads, so \
          [give such watchers a runtime of their own](docs/library/guarantees.md#a-thread-wakes-tasks-on-a-busy-tokio-runtime).\n\
