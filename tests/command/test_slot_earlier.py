@@ -130,6 +130,7 @@ class EarlierTest(SlotTest):
         self.assertEqual(self.question(url=self.reader), "public.t=id,email,?e")
         self.execute("REVOKE SELECT(email) ON t FROM reader; INSERT INTO t VALUES(2, 'hidden', 'new')")
         self.assertEqual(self.rows("--earlier=t=id,email,e", url=self.reader), [{"id": 1, "e": "new"}, {"id": 2, "e": "new"}])
+        self.assertIn("--earlier cannot show it", self.messages)
         self.execute("GRANT SELECT(e) ON t TO reader; INSERT INTO t VALUES(3, 'hidden', 'new'); GRANT SELECT(email) ON t TO reader")
         self.assertEqual(self.rows("--columns=t=e", "--earlier=t=id,email,e", url=self.reader), [{"id": 3, "e": "new"}])
 

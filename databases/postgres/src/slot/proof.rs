@@ -77,7 +77,8 @@ impl Proof<'_> {
             let today = access.column(name);
             let mark = answer.map(|answer| answer.is_shown[position]);
             let loss = match (verdicts[position], mark) {
-                // An answer cannot overrule the catalog, because a right may have been revoked since it was written.
+                // An answer cannot show a name that is judged hidden, because a right may have been revoked since it was written.
+                (Verdict::Hidden, Some(true)) => "it is hidden today, so --earlier cannot show it",
                 (Verdict::Hidden, _) => continue,
                 (Verdict::Shown, None) | (_, Some(true)) => {
                     shown.push(position);
