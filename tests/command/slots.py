@@ -73,7 +73,7 @@ class SlotTest(CommandTest):
         line = [KVWATCH, "tail", url or self.url, "--slot=mail", "--once", *flags]
         done = subprocess.run(line, capture_output=True, text=True, timeout=LIMIT, check=False)
         self.assertIn(status, [done.returncode, None], done.stderr)
-        self.messages, self.status = done.stderr, done.returncode
+        self.messages, self.exit_status = done.stderr, done.returncode
         return [json.loads(line) for line in done.stdout.splitlines()[1:]]
 
     def question(self, *flags: str, url: str | None = None) -> str:
@@ -84,7 +84,7 @@ class SlotTest(CommandTest):
     def answer(self, *flags: str, hidden: Collection[str] = (), url: str | None = None) -> list[dict[str, Any]]:
         """Expects at least one stop. Answers each by showing all but the `hidden` names, and returns the lines of the backlog."""
         lines = self.drain(*flags, url=url, status=1)
-        while self.status != 0:
+        while self.exit_status != 0:
             flag = "--earlier=" + re.sub(r"\?(\w+)", lambda item: "-" * (item[1] in hidden) + item[1], printed_question(self.messages))
             self.assertNotIn(flag, flags, self.messages)
             flags = (*flags, flag)
