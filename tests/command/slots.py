@@ -79,7 +79,12 @@ class SlotTest(CommandTest):
     def question(self, *flags: str, url: str | None = None) -> str:
         """Expects a stop before any line, and returns the names that it asks about."""
         self.assertEqual(self.drain(*flags, url=url, status=1), [])
-        return printed_question(self.messages)
+        names, self.stamp = printed_question(self.messages).rsplit("@", 1)
+        return names
+
+    def earlier(self, names: str) -> str:
+        """Returns the flag that answers the last question with these marked names."""
+        return f"--earlier={names}@{self.stamp}"
 
     def answer(self, *flags: str, hidden: Collection[str] = (), url: str | None = None) -> list[dict[str, Any]]:
         """Expects at least one stop. Answers each by showing all but the `hidden` names, and returns the lines of the backlog."""

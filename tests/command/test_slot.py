@@ -9,7 +9,7 @@ import subprocess
 import psycopg
 from cluster import Cluster
 from processes import KVWATCH, LIMIT, eventually
-from slots import HELD, LARGE, SlotTest, peak_mebibytes, summary
+from slots import HELD, LARGE, SlotTest, peak_mebibytes, printed_question, summary
 
 
 class LineTest(SlotTest):
@@ -116,7 +116,8 @@ class RightsTest(SlotTest):
         self.install("users")
         self.execute("INSERT INTO users VALUES('secret', 'ada'); INSERT INTO events VALUES(1, 'secret')")
         self.execute("ALTER TABLE events DROP body, DROP CONSTRAINT events_pkey, ADD uid serial PRIMARY KEY; GRANT SELECT(uid) ON events TO reader")
-        said = self.refusal("--columns=users=name", "--earlier=events=id,-body", url=self.reader)
+        question = printed_question(self.refusal("--columns=users=name", url=self.reader))
+        said = self.refusal("--columns=users=name", "--earlier=" + question.replace("?", "-"), url=self.reader)
         self.assertEqual(("hidden now" in said, "secret" in said), (True, False))
         self.assertEqual(summary(self.drain("--columns=users=name")), ["put users/ada", "put events/1,secret"])
 
@@ -125,7 +126,8 @@ class RightsTest(SlotTest):
         self.install("users")
         self.execute("INSERT INTO users VALUES('secret', 1); ALTER TABLE users DROP email, ADD PRIMARY KEY(id)")
         self.assertIn("does not have it", self.refusal("--columns=other=id"))
-        said = self.refusal("--columns=users=id", "--earlier=users=-email,id")
+        question = printed_question(self.refusal("--columns=users=id"))
+        said = self.refusal("--columns=users=id", "--earlier=" + question.replace("?email", "-email").replace("?", ""))
         self.assertEqual(("hidden now" in said, "secret" in said), (True, False))
         self.assertEqual(summary(self.drain()), ["put users/secret"])
 

@@ -194,8 +194,7 @@ class ColumnsTest(SlotTest):
             self.assertEqual(summary(self.drain()), [f"put other/{first + 1}", f"put events/{nth}"])
 
     def test_dropped_column_stops_a_running_consumer(self):
-        # An answer excuses no later migration.
-        run = self.consume("cat", "--columns=events=body", "--earlier=events=id,-body,-secret")
+        run = self.consume("cat", "--columns=events=body")
         run.says("watching")
         self.execute("INSERT INTO events VALUES(1, 'ada', 'hidden')")
         self.assertEqual(json.loads(run.line())["row"], {"id": 1, "body": "ada"})

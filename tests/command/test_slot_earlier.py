@@ -42,7 +42,7 @@ class EarlierTest(SlotTest):
         for flags, url in self.consumers(shown, *migrations, **table):
             self.assertEqual(self.question(*flags, url=url), f"public.t={question}")
             self.assertNotIn("'hidden'", self.messages)
-            self.assertEqual(self.rows(*flags, f"--earlier=t={answer}", url=url), [row])
+            self.assertEqual(self.rows(*flags, self.earlier(f"t={answer}"), url=url), [row])
 
     def assert_continues(self, shown, migrations, rows):
         for flags, url in self.consumers(shown, *migrations):
@@ -122,22 +122,34 @@ class EarlierTest(SlotTest):
     def test_answer_shows_no_proven_secret(self):
         self.assert_asks("title", ["ALTER TABLE t RENAME name TO title; REVOKE SELECT(masked) ON t FROM reader; ALTER TABLE t DROP masked"],
                          "id,-n,?name,-ssn,?masked", "id,n,name,ssn,-masked", {"id": 1, "name": "ada"})
-
-    def test_answer_overrules_no_later_revocation(self):
-        self.execute("CREATE TABLE t(id int PRIMARY KEY, x text, email text); GRANT SELECT(id, email) ON t TO reader")
-        self.install("t")
-        self.execute("ALTER TABLE t DROP x, ADD e text; GRANT SELECT(e) ON t TO reader; INSERT INTO t VALUES(1, 'a@b', 'new')")
-        self.assertEqual(self.question(url=self.reader), "public.t=id,email,?e")
-        self.execute("REVOKE SELECT(email) ON t FROM reader; INSERT INTO t VALUES(2, 'hidden', 'new')")
-        self.assertEqual(self.rows("--earlier=t=id,email,e", url=self.reader), [{"id": 1, "e": "new"}, {"id": 2, "e": "new"}])
         self.assertIn("--earlier cannot show it", self.messages)
-        self.execute("GRANT SELECT(e) ON t TO reader; INSERT INTO t VALUES(3, 'hidden', 'new'); GRANT SELECT(email) ON t TO reader")
-        self.assertEqual(self.rows("--columns=t=e", "--earlier=t=id,email,e", url=self.reader), [{"id": 3, "e": "new"}])
+
+    def test_answer_lapses_when_a_column_is_hidden(self):
+        add = "ALTER TABLE t DROP n, ADD e text; GRANT SELECT(e) ON t TO reader"
+        for column, migration in [("masked", add), ("c", f"{add}; ALTER TABLE t RENAME masked TO c")]:
+            for flags, url in self.consumers(f"name,{column},e", f"{migration}; GRANT SELECT(name, {column}) ON t TO reader"):
+                self.question(*flags, url=url)
+                lapsed = self.earlier("t=id,-n,name,-ssn,masked")
+                self.execute(f"REVOKE SELECT({column}) ON t FROM reader")
+                flags = [flag.replace(f"{column},e", "e") for flag in flags]
+                self.assertEqual(self.question(*flags, lapsed, url=url), "public.t=id,?n,?name,-ssn,?masked")
+                self.assertEqual(self.rows(*flags, lapsed, self.earlier("t=id,-n,name,-ssn,-masked"), url=url), [{"id": 1, "name": "ada"}])
+
+    def test_answer_lapses_at_the_next_migration(self):
+        self.execute("CREATE TABLE t(id int PRIMARY KEY, a text, b text); GRANT SELECT(id, b) ON t TO reader")
+        self.install("t")
+        self.execute("INSERT INTO t VALUES(1, 'hidden', 'b'); ALTER TABLE t RENAME b TO c")
+        self.question(url=self.reader)
+        lapsed = self.earlier("t=id,-a,b")
+        self.assertEqual(self.rows(lapsed, url=self.reader), [{"id": 1, "b": "b"}])
+        self.execute("""ALTER TABLE t DROP a; ALTER TABLE t RENAME c TO a; ALTER TABLE t ADD b text;
+            INSERT INTO t VALUES(2, 'a', 'hidden'); ALTER TABLE t RENAME b TO d""")
+        self.assertEqual(self.question(lapsed, url=self.reader), "public.t=id,?a,?b")
 
     def test_answer_shows_no_recreated_secret(self):
         migration = "ALTER TABLE t DROP ssn, ADD ssn text, ADD x text; GRANT SELECT(x) ON t TO reader; UPDATE t SET ssn = 'hidden'"
         for flags, url in self.consumers("name,masked,x", migration):
-            lines = self.answer(*flags, "--earlier=t=id,-n,name,-ssn,masked", url=url)
+            lines = self.answer(*flags, hidden=["ssn"], url=url)
             self.assertEqual([line["row"] for line in lines], [ROW, {**ROW, "x": None}])
 
     def test_narrowed_publication_delivers_no_secret(self):
@@ -146,21 +158,21 @@ class EarlierTest(SlotTest):
         for flags, url in self.consumers("name,ssn", migration):
             self.install("t", status=1)
             self.assertEqual(self.question(*flags, url=url), "public.t=id,-n,name,?ssn,?masked")
-            self.assertEqual(self.rows(*flags, "--earlier=t=id,-n,name,-ssn,masked", url=url), [ROW])
+            self.assertEqual(self.rows(*flags, self.earlier("t=id,-n,name,-ssn,masked"), url=url), [ROW])
 
     def test_renamed_key_is_found_after_an_old_drop(self):
         self.execute("""CREATE TABLE t(x int, id int PRIMARY KEY, ssn text, n int); ALTER TABLE t DROP x, REPLICA IDENTITY FULL;
             GRANT SELECT(id, n) ON t TO reader""")
         self.install("t")
         self.execute("INSERT INTO t VALUES(1, 'hidden', 2); ALTER TABLE t RENAME id TO uid")
-        [line] = self.drain("--earlier=t=id,-ssn,n", url=self.reader)
+        [line] = self.answer(url=self.reader)
         self.assertEqual((line["key"], line["row"]), ("t/1", {"id": 1, "n": 2}))
 
     def test_flag_can_go_after_a_checkpoint(self):
         self.after_insert()
         self.drain(url=self.reader)
         self.execute("ALTER TABLE t DROP ssn, ADD e text; GRANT SELECT(e) ON t TO reader; UPDATE t SET e = 'new'")
-        flag = "--earlier=" + self.question(url=self.reader).replace("?", "")
+        flag = self.earlier(self.question(url=self.reader).replace("?", ""))
         self.assertRegex(self.messages, "harmless.*idle slot.*before and after.*several questions.*CHECKPOINT")
         self.assertEqual(self.rows(flag, url=self.reader), [{**ROW, "e": "new"}])
 
@@ -181,12 +193,16 @@ class EarlierTest(SlotTest):
 
     def test_answer_covers_only_its_own_names(self):
         self.after_insert("ALTER TABLE t RENAME name TO title")
+        self.question(url=self.reader)
         for other in ["events=id,n,name,ssn,masked", "t=id,n,name,ssn", "t=id,n,name,masked,ssn"]:
-            self.assertEqual(self.question(f"--earlier={other}", url=self.reader), "public.t=id,-n,?name,-ssn,masked")
+            self.assertEqual(self.question(self.earlier(other), url=self.reader), "public.t=id,-n,?name,-ssn,masked")
 
     def test_leftover_answer_hides_no_proven_column(self):
-        self.after_insert()
-        self.assertEqual(self.rows("--earlier=t=id,-n,-name,-ssn,-masked", url=self.reader), [ROW])
+        self.after_insert("ALTER TABLE t RENAME name TO title")
+        self.question(url=self.reader)
+        self.assertEqual(len(self.answer(url=self.reader)), 1)
+        self.execute("UPDATE t SET n = 1")
+        self.assertEqual(self.rows(self.earlier("t=id,-n,-title,-ssn,-masked"), url=self.reader), [{"id": 1, "title": "ada", "masked": "xxx"}])
 
     def test_unfinished_answers_are_refused(self):
         self.after_insert("ALTER TABLE t RENAME name TO title")
@@ -199,21 +215,24 @@ class EarlierTest(SlotTest):
             ([printed.replace("?", ""), printed.replace("?", "-").removeprefix("public.")], "keep only one"),
             *(([text], "TABLE=NAMES") for text in ["t", "t=", "t=id,,name", 't=id,"name', "t=id,a=b"]),
         ]:
-            self.assertIn(remedy, self.refusal(*(f"--earlier={answer}" for answer in answers), url=self.reader))
+            self.assertIn(remedy, self.refusal(*map(self.earlier, answers), url=self.reader))
+        for stamp in ["", "@", "@x"]:
+            self.assertIn("TABLE=NAMES@STAMP", self.refusal(f"--earlier=t=id,-n,name,-ssn,masked{stamp}", url=self.reader))
         self.assertIn("--slot", self.kvwatch("tail", self.url, "--earlier=t=id", status=2))
 
     def test_printed_answer_spells_any_name(self):
-        names = ["createdAt", "a,b=c", "-x", "why?", 'it\'s "so"', " "]
+        names = ["createdAt", "a,b=c", "-x", "why?", "a@b", 'it\'s "so"', " "]
         quoted = ['"' + name.replace('"', '""') + '"' for name in names]
         self.execute(f"""CREATE TABLE "A=b"(id int PRIMARY KEY, {" int, ".join(quoted)} int); GRANT SELECT(id, {", ".join(quoted)}) ON "A=b" TO reader""")
         self.install('"A=b"')
         self.execute(f"""INSERT INTO "A=b" VALUES(1); ALTER TABLE "A=b" RENAME "createdAt" TO c; GRANT SELECT({", ".join(quoted[1:])}) ON "A=b" TO reader""")
         answer = self.question(url=self.reader).replace(',?"', ',"')
-        self.assertEqual(self.rows(f"--earlier={answer}", url=self.reader), [{"id": 1, **dict.fromkeys(names)}])
+        self.assertEqual(self.rows(self.earlier(answer), url=self.reader), [{"id": 1, **dict.fromkeys(names)}])
 
     def test_reused_name_of_a_key_needs_no_grant(self):
         self.after_insert("ALTER TABLE t RENAME id TO uid; ALTER TABLE t ADD id text")
-        self.assertIn("show it in --earlier", self.refusal("--earlier=t=-id,-n,name,-ssn,masked", url=self.reader))
+        self.question(url=self.reader)
+        self.assertIn("show it in --earlier", self.refusal(self.earlier("t=-id,-n,name,-ssn,masked"), url=self.reader))
         [line] = self.answer(url=self.reader)
         self.assertEqual((line["key"], line["row"]), ("t/1", ROW))
 
@@ -226,7 +245,7 @@ class EarlierTest(SlotTest):
         self.after_insert(replace)
         self.install("t", status=1)
         self.assertEqual(self.question("--columns=t=e", url=self.reader), "public.t=id,?n,?name,-ssn,?masked")
-        self.assertEqual(self.rows("--columns=t=e", "--earlier=t=id,-n,name,ssn,-masked", url=self.reader), [{"id": 1, "name": "ada"}])
+        self.assertEqual(self.rows("--columns=t=e", self.earlier("t=id,-n,name,ssn,-masked"), url=self.reader), [{"id": 1, "name": "ada"}])
 
 
 class RecentEarlierTest(EarlierTest):

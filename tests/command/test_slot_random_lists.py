@@ -158,12 +158,13 @@ class Walk:
     def answer(self, question):
         """Hides each name that a secret or an unlisted column has had in a change with these names."""
         self.test.counts["answers"] += 1
-        names = [item.lstrip("?-") for item in question.split(",")[1:]]
+        items, stamp = question.split("@")
+        names = [item.lstrip("?-") for item in items.split(",")[1:]]
         alike = [schema for schema in self.schemas if list(schema.values()) == names]
         listed = self.listed_names() or self.public_names()
         hidden = {name for schema in alike for column, name in schema.items() if column.is_secret or column.name not in listed}
         marked = ["-" * (name in hidden) + name for name in names]
-        self.answers.append(f"--earlier=docs=id,{','.join(marked)}")
+        self.answers.append(f"--earlier=docs=id,{','.join(marked)}@{stamp}")
 
     def run_printed(self, flags, said):
         if self.has_secrets and any(flag.endswith("=*") for flag in flags):

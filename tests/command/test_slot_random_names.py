@@ -1,4 +1,4 @@
-"""Random walks over migrations and grants while changes wait, with an operator who answers each stop truthfully.
+"""Random walks over migrations and grants while changes wait, with an operator who answers each stop truthfully, and removes no answer.
 
 No hidden value is delivered, each stop has a remedy, and a value is missing only if the answer hides its name, or its column is
 no longer shown. HISTORIES=n runs more walks, and SEED=n chooses the first.
@@ -41,6 +41,8 @@ class Walk:
         # The columns of each row by their names at its insert, and the keys of the rows that have not arrived.
         self.written = {}
         self.waiting = set()
+        # The flag of each answer and the names that it hides, by the names and the stamp of its question.
+        self.answers = {}
         self.log = []
 
     def play(self):
@@ -70,46 +72,52 @@ class Walk:
     def is_shown(self, column):
         return column.is_shown and column in self.columns
 
+    def is_hidden(self, column):
+        return column.is_secret or (column in self.columns and not column.is_shown)
+
     def consume(self):
-        """Answers each question, and forgets the answers once the consumer has caught up."""
         flags = [f"--columns=t={','.join(['id', *(column.name for column in self.columns if column.is_shown)])}"] * self.has_flag
         url = self.test.cluster.url("reader" if self.has_grants else "postgres")
-        hidden_names = {}
         while True:
-            line = [KVWATCH, "tail", url, "--slot=mail", "--once", *flags]
+            line = [KVWATCH, "tail", url, "--slot=mail", "--once", *flags, *(flag for flag, _ in self.answers.values())]
             done = subprocess.run(line, capture_output=True, text=True, timeout=LIMIT, check=False)
-            self.log.append(f"tail {flags}: {done.stdout} {done.stderr}")
+            self.log.append(f"tail {line[5:]}: {done.stdout} {done.stderr}")
             self.test.assertNotIn("hidden-", done.stdout + done.stderr)
             for text in done.stdout.splitlines()[1:]:
-                self.check(json.loads(text)["row"], hidden_names)
+                self.check(json.loads(text)["row"])
             if done.returncode == 0:
                 break
-            self.test.counts["stops"] += 1
-            items = printed_question(done.stderr).removeprefix("public.t=id,").removeprefix("public.t=?id,").split(",")
-            names = tuple(item.lstrip("?-") for item in items)
-            self.test.assertNotIn(names, hidden_names, "the answer did not help")
-            alike = [self.written[key] for key in self.waiting if tuple(self.written[key]) == names]
-            hidden_names[names] = {item[1:] for item in items if item[0] == "?" and any(row[item[1:]].is_secret for row in alike)}
-            # No answer shows a name that a hidden column has in the same place today.
-            in_place = os.path.commonprefix([names, tuple(column.name for column in self.columns)])
-            hidden_names[names] |= {column.name for column in self.columns[: len(in_place)] if not column.is_shown}
-            marked = [item.replace("?", "-" if item[1:] in hidden_names[names] else "") for item in items]
-            flags.append(f"--earlier=t=id,{','.join(marked)}")
+            self.answer(*printed_question(done.stderr).split("@"))
         self.test.assertEqual(self.waiting, set())
 
-    def check(self, row, hidden_names):
+    def answer(self, question, stamp):
+        self.test.counts["stops"] += 1
+        items = question.split(",")[1:]
+        names = tuple(item.lstrip("?-") for item in items)
+        self.test.assertNotIn((names, stamp), self.answers, "the answer did not help")
+        alike = [self.written[key] for key in self.waiting if tuple(self.written[key]) == names]
+        hidden = {item[1:] for item in items if item[0] == "?" and any(self.is_hidden(row[item[1:]]) for row in alike)}
+        # The next changes can have these names too, so the consumer itself hides each that a hidden column has in that place today.
+        in_place = os.path.commonprefix([names, tuple(column.name for column in self.columns)])
+        hidden |= {column.name for column in self.columns[: len(in_place)] if not column.is_shown}
+        marked = [item.replace("?", "-" if item[1:] in hidden else "") for item in items]
+        self.answers[names, stamp] = f"--earlier=t=id,{','.join(marked)}@{stamp}", hidden
+
+    def check(self, row):
         key = row.pop("id")
         self.waiting.discard(key)
         columns = self.written[key]
+        hidden_by_answers = [hidden for (names, _), (_, hidden) in self.answers.items() if names == tuple(columns)]
         self.test.assertEqual(row, {name: f"shown-{name}" for name in columns if name in row})
         for name, column in columns.items():
             if name in row:
                 self.test.counts["values"] += 1
-                # Without the operator's word, only today's shown columns pass.
-                self.test.assertTrue(self.is_shown(column) or tuple(columns) in hidden_names, f"{name} of row {key} is shown")
+                # Only the operator's word shows a dropped column.
+                is_allowed = column.is_shown if column in self.columns else bool(hidden_by_answers)
+                self.test.assertTrue(is_allowed, f"{name} of row {key} is shown")
             elif self.is_shown(column):
                 self.test.counts["values that the operator has hidden"] += 1
-                self.test.assertIn(name, hidden_names.get(tuple(columns), []), f"{name} of row {key} is lost")
+                self.test.assertTrue(any(name in hidden for hidden in hidden_by_answers), f"{name} of row {key} is lost")
 
     def grant(self, columns):
         names = [column.name for column in columns if column.is_shown] + ["id"] * (columns is self.columns)

@@ -29,11 +29,11 @@ pub(crate) struct Follow {
     /// after `tail`.
     #[arg(long, value_name = "NAME", help_heading = help::MODE)]
     pub(crate) slot: Option<String>,
-    /// Answer a slot's consumer that has stopped after a migration: users=id,name,-ssn
+    /// Answer a slot's consumer that has stopped after a migration: users=id,name,-ssn@3f2a91c0
     ///
     /// The consumer prints the names of its next change. Delete each `?` to show that name, or replace it by `-` to drop
-    /// its values. May be repeated.
-    #[arg(long, value_name = "TABLE=NAMES", requires = "slot")]
+    /// its values. Keep the rest as printed. May be repeated.
+    #[arg(long, value_name = "ANSWER", requires = "slot")]
     #[arg(help_heading = help::ROWS, hide_short_help = true)]
     pub(crate) earlier: Vec<String>,
     /// Add the previous value to each change, where the source has it

@@ -181,11 +181,12 @@ impl Slot {
         Ok(name)
     }
 
-    /// Says which columns to show of the changes that have exactly these names, as in `users=id,name,-ssn`.
+    /// Says which columns to show of the changes that have exactly these names, as in `users=id,name,-ssn@3f2a91c0`.
     ///
     /// After a migration, a consumer that hides columns may stop with [`Table`](Error::Table). That error prints this text after
     /// `--earlier`, with a `?` before each name that may have meant a hidden column. Delete the `?` to show the name, or replace it by
-    /// `-` to drop its values. Call this for each such error, and remove the calls before the table's next migration.
+    /// `-` to drop its values. Call this for each such error. The stamp after `@` stands for the table's columns and for which of
+    /// them the consumer shows. Once those change, the answer is ignored.
     ///
     /// # Errors
     /// [`Invalid`](Error::Invalid) if the text is malformed, still has a `?`, or contradicts an earlier call.

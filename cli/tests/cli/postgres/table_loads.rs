@@ -44,10 +44,10 @@ fn replace_former_names(name: &str, expected: &mut Value) {
         "former_names" => {
             expected["lines"][0]["row"] = json!({"id": 11, "title": "as title"});
             expected["lines"][1]["row"] = json!({"id": 12, "heading": "as heading"});
-            "tail --columns docs=name,topic --earlier docs=id,title,-price --earlier docs=id,-price,heading \
-             --earlier docs=id,-price,name,topic"
+            "tail --columns docs=name,topic --earlier docs=id,title,-price@f2b44c97 \
+             --earlier docs=id,-price,heading@f2b44c97 --earlier docs=id,-price,name,topic@f2b44c97"
         }
-        "same_name" => "run --columns docs=title --earlier docs=id,title,-price -- cat",
+        "same_name" => "run --columns docs=title --earlier docs=id,title,-price@fe19b937 -- cat",
         _ => return,
     };
     expected["words"] = words.split(' ').collect();

@@ -1,6 +1,8 @@
 //! The columns of a table that a consumer may get. The stream itself ignores all rights.
 
+use bytes::Buf;
 use postgres_protocol::escape::escape_literal;
+use ring::digest::{Context, SHA256};
 use serde::Deserialize;
 
 use super::state::SlotName;
@@ -133,6 +135,17 @@ impl Access {
     /// Whether such a consumer shows every column, including later ones.
     pub(super) fn shows_all(&self, chosen: &Columns) -> bool {
         *chosen == Columns::All && self.hides_nothing()
+    }
+
+    /// Returns a digest of today's columns, and of which of them such a consumer shows. Users keep it in their flags, so it must
+    /// be the same in each build.
+    pub(super) fn stamp(&self, chosen: &Columns) -> u32 {
+        let mut digest = Context::new(&SHA256);
+        for column in &self.columns {
+            let CurrentColumn { number, name, .. } = column;
+            digest.update(format!("{number} {name} {}\0", self.shows(column, chosen)).as_bytes());
+        }
+        digest.finish().as_ref().get_u32()
     }
 
     pub(super) fn is_primary(&self, column: &CurrentColumn) -> bool {

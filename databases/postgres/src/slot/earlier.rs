@@ -1,4 +1,8 @@
-//! The text of `--earlier`: the user's answer for the changes that have exactly one list of names, such as `users=id,name,-ssn`.
+//! The text of `--earlier`: the user's answer for the changes that have exactly one list of names, such as
+//! `users=id,name,-ssn@3f2a91c0`.
+//!
+//! The text ends with the [stamp](super::access::Access::stamp) of the table that the user has looked at. A forgotten answer
+//! would otherwise show a column that was revoked later, or one that a later migration has given a shown name.
 
 use crate::catalog::name::{Name, identifier};
 use crate::error::Error;
@@ -8,6 +12,7 @@ use crate::plan::Plan;
 pub(super) struct Answer {
     table: Name,
     names: Vec<String>,
+    stamp: u32,
     /// Has one entry per name.
     pub(super) is_shown: Vec<bool>,
 }
@@ -16,8 +21,10 @@ impl Answer {
     /// Parses an answer, which must not contradict the `others`.
     pub(super) fn parse(text: &str, plan: &Plan, others: &[Self]) -> Result<Self, Error> {
         let refusal = |remedy: &str| Error::invalid(format!("--earlier {text}: {remedy}"));
-        let malformed = || refusal("write TABLE=NAMES as the consumer has printed it");
-        let [table, list] = split_unquoted(text, '=')[..] else {
+        let malformed = || refusal("write TABLE=NAMES@STAMP as the consumer has printed it");
+        let (question, stamp) = text.rsplit_once('@').ok_or_else(malformed)?;
+        let stamp = u32::from_str_radix(stamp.trim(), 16).map_err(|_| malformed())?;
+        let [table, list] = split_unquoted(question, '=')[..] else {
             return Err(malformed());
         };
         let table = plan.qualify(&plan.parse(table)?);
@@ -34,7 +41,8 @@ impl Answer {
             names.push(name.ok_or_else(malformed)?);
             is_shown.push(!item.starts_with('-'));
         }
-        let is_rival = |other: &&Self| other.table == table && other.names == names;
+        let is_rival =
+            |other: &&Self| other.table == table && other.names == names && other.stamp == stamp;
         if others
             .iter()
             .find(is_rival)
@@ -47,12 +55,13 @@ impl Answer {
         Ok(Self {
             table,
             names,
+            stamp,
             is_shown,
         })
     }
 
-    pub(super) fn is_for(&self, table: &Name, names: &[&str]) -> bool {
-        self.table == *table && self.names == names
+    pub(super) fn is_for(&self, table: &Name, names: &[&str], stamp: u32) -> bool {
+        self.table == *table && self.names == names && self.stamp == stamp
     }
 }
 

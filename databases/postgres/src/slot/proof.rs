@@ -68,16 +68,16 @@ impl Proof<'_> {
         };
         let mut answer = None;
         if verdicts.contains(&Verdict::Unproven) && access.stored().any(may_have_other_name) {
+            let stamp = access.stamp(chosen);
             let mut answers = grant.answers.iter();
-            let own = answers.find(|answer| answer.is_for(self.table, names));
-            answer = Some(own.ok_or_else(|| self.ask())?);
+            let own = answers.find(|answer| answer.is_for(self.table, names, stamp));
+            answer = Some(own.ok_or_else(|| self.ask(stamp))?);
         }
         let mut shown = Vec::new();
         for (position, name) in names.iter().enumerate() {
             let today = access.column(name);
             let mark = answer.map(|answer| answer.is_shown[position]);
             let loss = match (verdicts[position], mark) {
-                // An answer cannot show a name that is judged hidden, because a right may have been revoked since it was written.
                 (Verdict::Hidden, Some(true)) => "it is hidden today, so --earlier cannot show it",
                 (Verdict::Hidden, _) => continue,
                 (Verdict::Shown, None) | (_, Some(true)) => {
@@ -101,14 +101,14 @@ impl Proof<'_> {
         Ok(shown)
     }
 
-    fn ask(&self) -> Error {
+    fn ask(&self, stamp: u32) -> Error {
         let items = self.names.iter().map(|name| match self.judge(name) {
             Verdict::Shown => spell(name),
             Verdict::Hidden => format!("-{}", spell(name)),
             Verdict::Unproven => format!("?{}", spell(name)),
         });
         let items = Vec::from_iter(items).join(",");
-        let list = quote(format!("{}={items}", with_schema(self.table)));
+        let list = quote(format!("{}={items}@{stamp:08x}", with_schema(self.table)));
         let reason = format!(
             "a name in the next change may mean a hidden column: the catalog cannot prove which column had each name with a `?`. \
              Renames cause this, and so do harmless migrations, such as a drop or a rewrite beside a shown column that was added, altered \
@@ -116,8 +116,9 @@ impl Proof<'_> {
              The list has the change's columns in order: compare it with the table before and after each migration. If both fit, it \
              covers both. Delete a `?` if the consumer should show every column that had the name there. Otherwise replace it by `-`, \
              which drops that name's values from all changes with exactly these names. One migration can cause several questions, \
-             so keep any other --earlier. Remove the flags before the table's next migration, or once the consumer has caught up and \
-             has run again after a CHECKPOINT. If a flag is still needed, the consumer asks again, and loses nothing"
+             so keep any other --earlier. The stamp after `@` stands for today's columns and rights. If those change, the consumer ignores \
+             the answer, and asks again if it must. You can remove the flags once the consumer has caught up and has run again after a \
+             CHECKPOINT. If a flag is still needed, the consumer asks again, and loses nothing"
         );
         let table = self.table.to_string();
         Error::Table { table, reason }
