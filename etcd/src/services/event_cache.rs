@@ -8,7 +8,6 @@
 //! Encoding an event takes several times as long as copying its bytes.
 
 use std::collections::{HashMap, VecDeque};
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -77,7 +76,6 @@ struct ClassState {
 }
 
 /// One watch's membership in its class.
-#[derive(Debug)]
 pub(crate) struct CacheHandle {
     cache: Arc<EventCache>,
     state: Arc<ClassState>,
@@ -276,14 +274,6 @@ impl EncodedLog {
         self.events.drain(..leaving);
         self.bytes.drain(..bytes);
         self.removed += bytes;
-    }
-}
-
-impl fmt::Debug for EventCache {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("EventCache")
-            .field("classes", &self.classes.lock().by_class.len())
-            .finish_non_exhaustive()
     }
 }
 

@@ -7,8 +7,8 @@
 //! therefore find the same blocks, except at the ends of their ranges.
 
 use std::collections::HashMap;
+use std::iter;
 use std::sync::{Arc, Weak};
-use std::{fmt, iter};
 
 use bytes::Bytes;
 use kvwatch::{EventRef, PrevValue, Revision};
@@ -203,14 +203,6 @@ impl Drop for Encoded {
         {
             encoded.remove(&self.id);
         }
-    }
-}
-
-impl fmt::Debug for LargeEvents {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("LargeEvents")
-            .field(&self.encoded.lock().len())
-            .finish()
     }
 }
 

@@ -1,6 +1,5 @@
 //! The user of a call.
 
-use std::fmt;
 use std::sync::Arc;
 
 use super::directory::{Account, Directories, Directory};
@@ -74,12 +73,5 @@ impl Caller {
         }
         let session = self.session.as_ref().ok_or(RequestError::UserEmpty)?;
         check(&self.directories.current(), session)
-    }
-}
-
-impl fmt::Debug for Caller {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let user = self.session.as_ref().map(|session| &session.user);
-        f.debug_tuple("Caller").field(&user).finish()
     }
 }

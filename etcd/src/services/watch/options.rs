@@ -21,7 +21,6 @@ pub(crate) struct CreateOptions {
 }
 
 /// What decides how the events of a watch are sent.
-#[derive(Debug)]
 pub(crate) struct WatchSettings {
     pub(crate) id: i64,
     pub(crate) options: CreateOptions,

@@ -12,7 +12,6 @@
 //! and its events in the watchers' queues, which are bounded.
 
 use std::collections::{HashMap, VecDeque};
-use std::fmt;
 use std::mem;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -431,16 +430,5 @@ pub(super) fn compacted(watch_id: i64, oldest: Revision) -> WatchResponse {
         canceled: true,
         compact_revision: oldest.cast_signed(),
         ..WatchResponse::default()
-    }
-}
-
-impl<H> fmt::Debug for WatchStream<H> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("WatchStream")
-            .field("watches", &self.watches.len())
-            .field("outbox", &self.outbox.len())
-            .field("progress", &self.progress)
-            .field("phase", &self.phase)
-            .finish_non_exhaustive()
     }
 }
