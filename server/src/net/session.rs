@@ -11,7 +11,6 @@ use kvwatch_etcd::serve_http2;
 use tokio::sync::watch;
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
-use tonic::transport::server::Connected as _;
 
 use super::connection::Connection;
 
@@ -53,7 +52,7 @@ pub(super) async fn serve_connection(
     // The listener waits until `stopping` is dropped, so this only borrows it.
     let stop = async { _ = stopping.changed().await };
     if connection.is_http2 {
-        let peer = connection.connect_info();
+        let peer = connection.peer.clone();
         serve_http2(connection, peer, service, max_concurrent_streams, stop).await;
     } else if let Err(error) = serve_http1(connection, service, stop).await {
         tracing::debug!(%error, "a connection failed");
@@ -66,7 +65,7 @@ async fn serve_http1(
     service: impl Served,
     stop: impl Future<Output = ()>,
 ) -> hyper::Result<()> {
-    let peer = connection.connect_info();
+    let peer = connection.peer.clone();
     let service = service_fn(move |mut request: http::Request<hyper::body::Incoming>| {
         request.extensions_mut().insert(peer.clone());
         let mut service = service.clone();

@@ -9,7 +9,6 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
-use tonic::transport::server::Connected;
 
 use super::entrance::Peer;
 
@@ -32,7 +31,7 @@ pub(crate) struct Connection {
     io: Box<dyn Io>,
     /// What is left of the first bytes.
     begin: Bytes,
-    peer: Peer,
+    pub(crate) peer: Peer,
     traffic: Arc<Traffic>,
     pub(crate) is_http2: bool,
 }
@@ -71,14 +70,6 @@ impl Connection {
             self.traffic.sent.fetch_add(*bytes as u64, Relaxed);
         }
         written
-    }
-}
-
-impl Connected for Connection {
-    type ConnectInfo = Peer;
-
-    fn connect_info(&self) -> Peer {
-        self.peer.clone()
     }
 }
 
