@@ -12,7 +12,7 @@
 pub(crate) mod connection;
 pub(crate) mod http;
 pub(crate) mod listener;
-mod session;
+pub(crate) mod session;
 mod socket_file;
 pub(crate) mod sockets;
 pub(crate) mod tls;

@@ -17,6 +17,7 @@ use tonic::codegen::{BoxFuture, Service};
 use tonic::{Code, Status};
 
 use super::scrape::Scrape;
+use crate::net::session::Served;
 
 /// The status codes of gRPC, in the order of their numbers, as Prometheus's libraries write them.
 const CODES: [&str; 17] = [
@@ -141,11 +142,7 @@ pub(crate) struct CountCalls<S> {
     pub(super) calls: Arc<Calls>,
 }
 
-impl<S> Service<Request<Body>> for CountCalls<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
-    S::Future: Send + 'static,
-{
+impl<S: Served> Service<Request<Body>> for CountCalls<S> {
     type Response = Response<Body>;
     type Error = Infallible;
     type Future = BoxFuture<Response<Body>, Infallible>;

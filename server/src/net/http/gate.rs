@@ -15,6 +15,7 @@ use super::kind::Kind;
 use super::refusal::Refusal;
 use crate::config::HttpOptions;
 use crate::net::connection::{Entrance, Peer, Serves};
+use crate::net::session::Served;
 
 /// What the options allow.
 #[derive(Debug)]
@@ -83,11 +84,7 @@ pub(crate) struct Gate<S> {
     pub(crate) service: S,
 }
 
-impl<S> Service<Request<Body>> for Gate<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
-    S::Future: Send + 'static,
-{
+impl<S: Served> Service<Request<Body>> for Gate<S> {
     type Response = Response<Body>;
     type Error = Infallible;
     type Future = BoxFuture<Response<Body>, Infallible>;

@@ -9,6 +9,7 @@ use tonic::codegen::http::{Request, Response};
 use tonic::codegen::{BoxFuture, Service};
 
 use super::kind::Kind;
+use crate::net::session::Served;
 
 /// A service for both.
 #[derive(Clone, Debug)]
@@ -17,11 +18,7 @@ pub(crate) struct HttpOrGrpc<S> {
     pub(crate) http: Router,
 }
 
-impl<S> Service<Request<Body>> for HttpOrGrpc<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
-    S::Future: Send + 'static,
-{
+impl<S: Served> Service<Request<Body>> for HttpOrGrpc<S> {
     type Response = Response<Body>;
     type Error = Infallible;
     type Future = BoxFuture<Response<Body>, Infallible>;

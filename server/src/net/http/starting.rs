@@ -14,6 +14,7 @@ use tonic::service::Routes;
 use super::kind::{Kind, is_grpc_health};
 use super::refusal::Refusal;
 use super::split::HttpOrGrpc;
+use crate::net::session::Served;
 
 /// Lets requests wait until there is a service. Meanwhile `health` answers the health checks.
 #[derive(Clone, Debug)]
@@ -22,12 +23,7 @@ pub(crate) struct Starting<S> {
     pub(crate) service: watch::Receiver<Option<S>>,
 }
 
-impl<S> Service<Request<Body>> for Starting<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
-    S: Clone + Send + Sync + 'static,
-    S::Future: Send,
-{
+impl<S: Served + Sync> Service<Request<Body>> for Starting<S> {
     type Response = Response<Body>;
     type Error = Infallible;
     type Future = BoxFuture<Response<Body>, Infallible>;
