@@ -152,13 +152,11 @@ impl<S: Served> Service<Request<Body>> for CountCalls<S> {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let counts = self.calls.of_paths.get(request.uri().path());
-        let Some(call) = counts.map(|counts| counts.call) else {
+        let Some(counts) = self.calls.of_paths.get(request.uri().path()) else {
             return Box::pin(self.service.call(request));
         };
-        if let Some(counts) = counts {
-            counts.started.inc();
-        }
+        counts.started.inc();
+        let call = counts.call;
         let mut end = End {
             calls: Arc::clone(&self.calls),
             path: call.path,
