@@ -1,13 +1,10 @@
 //! What a client learns of an election that it observes.
 
-use std::pin::Pin;
-use std::task::{Context, Poll, ready};
-
 use bytes::Bytes;
-use futures_core::Stream;
+use futures_util::stream;
 use kvwatch::{Event, Filter, RecvError, Watcher};
 use tonic::Status;
-use tonic::codegen::{BoxFuture, BoxStream};
+use tonic::codegen::BoxStream;
 
 use crate::error::RequestError;
 use crate::services::lock::{Client, keys, oldest};
@@ -23,8 +20,6 @@ pub(super) struct Observer<S> {
     leader: Option<Watcher>,
 }
 
-type Next<S> = BoxFuture<(Observer<S>, LeaderResponse), Status>;
-
 impl<S: Store> Observer<S> {
     pub(super) fn new(client: Client<S>, name: Bytes) -> Self {
         Self {
@@ -35,18 +30,15 @@ impl<S: Store> Observer<S> {
     }
 
     pub(super) fn into_stream(self) -> BoxStream<LeaderResponse> {
-        let next = Some(self.next());
-        Box::pin(Observed { next })
+        Box::pin(stream::try_unfold(self, Self::step))
     }
 
-    fn next(mut self) -> Next<S> {
+    async fn step(mut self) -> Result<Option<(LeaderResponse, Self)>, Status> {
         let stop = self.client.etcd.stop.fired();
-        Box::pin(async move {
-            tokio::select! {
-                response = self.next_response() => Ok((self, response?)),
-                () = stop => Err(RequestError::Stopped.into()),
-            }
-        })
+        tokio::select! {
+            response = self.next_response() => Ok(Some((response?, self))),
+            () = stop => Err(RequestError::Stopped.into()),
+        }
     }
 
     async fn next_response(&mut self) -> Result<LeaderResponse, Status> {
@@ -107,27 +99,5 @@ async fn receive(watcher: &mut Watcher) -> Result<Option<Event>, Status> {
         Ok(event) => Ok(Some(event)),
         Err(RecvError::Lagged(_)) => Ok(None),
         Err(RecvError::Closed(_)) => Err(RequestError::Stopped.into()),
-    }
-}
-
-/// The responses of one call.
-struct Observed<S> {
-    /// `None` once the stream has ended.
-    next: Option<Next<S>>,
-}
-
-impl<S: Store> Stream for Observed<S> {
-    type Item = Result<LeaderResponse, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let Some(next) = &mut self.next else {
-            return Poll::Ready(None);
-        };
-        let (next, item) = match ready!(next.as_mut().poll(cx)) {
-            Ok((observer, response)) => (Some(observer.next()), Ok(response)),
-            Err(status) => (None, Err(status)),
-        };
-        self.next = next;
-        Poll::Ready(Some(item))
     }
 }
