@@ -342,7 +342,7 @@ pub struct Size {
 /// # let _ = stored(Vec::new());
 /// ```
 pub struct SnapshotFile {
-    /// The length of what is left.
+    /// The length of the whole file.
     pub(crate) bytes: u64,
     pub(crate) parts: Parts,
     pub(crate) revision: Option<Revision>,

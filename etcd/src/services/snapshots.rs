@@ -1,19 +1,16 @@
 //! Snapshots, hashes and defragmentation, for `etcdserverpb.Maintenance`.
 
-use std::pin::Pin;
-use std::task::{Context, Poll, ready};
-
-use futures_core::Stream;
+use futures_util::StreamExt as _;
 use tonic::codegen::BoxStream;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use super::etcd::Etcd;
 use crate::error::RequestError;
-use crate::store::{KeysHash, SnapshotFile, Store};
+use crate::store::{KeysHash, Store};
 use crate::wire::etcdserverpb::{
     DefragmentRequest, DefragmentResponse, HashKvRequest, HashKvResponse, HashRequest,
-    HashResponse, ResponseHeader, SnapshotRequest, SnapshotResponse,
+    HashResponse, SnapshotRequest, SnapshotResponse,
 };
 
 impl<S: Store> Etcd<S> {
@@ -84,36 +81,19 @@ impl<S: Store> Etcd<S> {
         // Writes continue meanwhile, so a later revision of the hub may be missing from the file.
         let before = self.current().hub.revision();
         let file = self.store.snapshot().await?;
-        let responses = Responses {
-            header: self.header_at(file.revision.unwrap_or(before)),
-            file,
-            version: self.history.node.identity.version.clone(),
-        };
+        let header = self.header_at(file.revision.unwrap_or(before));
+        let version = self.history.node.identity.version.clone();
+        let mut remaining_bytes = file.bytes;
+        let responses = file.parts.map(move |part| -> Result<_, Status> {
+            let blob = part?;
+            remaining_bytes = remaining_bytes.saturating_sub(blob.len() as u64);
+            Ok(SnapshotResponse {
+                header,
+                remaining_bytes,
+                blob,
+                version: version.clone(),
+            })
+        });
         Ok(Response::new(Box::pin(responses)))
-    }
-}
-
-/// The parts of a file as messages.
-struct Responses {
-    file: SnapshotFile,
-    header: Option<ResponseHeader>,
-    version: String,
-}
-
-impl Stream for Responses {
-    type Item = Result<SnapshotResponse, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let Some(part) = ready!(self.file.parts.as_mut().poll_next(cx)) else {
-            return Poll::Ready(None);
-        };
-        let blob = part?;
-        self.file.bytes = self.file.bytes.saturating_sub(blob.len() as u64);
-        Poll::Ready(Some(Ok(SnapshotResponse {
-            header: self.header,
-            remaining_bytes: self.file.bytes,
-            blob,
-            version: self.version.clone(),
-        })))
     }
 }
