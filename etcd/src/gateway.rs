@@ -107,7 +107,6 @@ use axum::http::{
 };
 use axum::routing::post;
 use tonic::codegen::Service;
-use tonic::service::Routes;
 use tonic::{Code, Status};
 use tower_layer::Layer;
 
@@ -130,15 +129,7 @@ const FROM_PAGE: &str = "kvwatch: web pages may not send requests: to allow one,
 impl<S: Store> Etcd<S> {
     /// etcd's JSON API over these services: see [`gateway`](crate::gateway).
     pub fn gateway(&self) -> Router {
-        let services = Routes::new(self.kv())
-            .add_service(self.watch())
-            .add_service(self.lease())
-            .add_service(self.maintenance())
-            .add_service(self.cluster())
-            .add_service(self.auth())
-            .add_service(self.lock())
-            .add_service(self.election());
-        routes(services.prepare(), &self.layer())
+        routes(self.routes().prepare(), &self.layer())
     }
 }
 

@@ -188,7 +188,7 @@ impl<S: Store> Etcd<S> {
         }
     }
 
-    fn routes(&self) -> Routes {
+    pub(crate) fn routes(&self) -> Routes {
         Routes::new(self.kv())
             .add_service(self.watch())
             .add_service(self.lease())
