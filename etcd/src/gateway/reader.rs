@@ -101,10 +101,14 @@ struct Field<'a> {
 }
 
 impl Field<'_> {
+    fn mismatch<E: Error>(&self, found: impl fmt::Display) -> E {
+        E::custom(format!("{found} is not {}", Expected(self)))
+    }
+
     /// A list has its brackets even if it has one element.
     fn check<E: Error>(&self, value: impl fmt::Display) -> Result<(), E> {
         if self.field.is_list() && !self.is_element {
-            return Err(Error::custom(format!("{value} is not {}", Expected(self))));
+            return Err(self.mismatch(value));
         }
         Ok(())
     }
@@ -119,10 +123,7 @@ impl Field<'_> {
                 number.map(|number| i64::from(number).cast_unsigned())
             }
             _ => {
-                return Err(Error::custom(format!(
-                    "a number is not {}",
-                    Expected(&self)
-                )));
+                return Err(self.mismatch("a number"));
             }
         };
         let name = self.field.name();
@@ -174,7 +175,7 @@ impl<'de> Visitor<'de> for Field<'_> {
     fn visit_bool<E: Error>(self, value: bool) -> Result<(), E> {
         self.check(value)?;
         if self.field.kind() != Kind::Bool {
-            return Err(Error::custom(format!("{value} is not {}", Expected(&self))));
+            return Err(self.mismatch(value));
         }
         self.put_varint(value.into());
         Ok(())
@@ -196,7 +197,7 @@ impl<'de> Visitor<'de> for Field<'_> {
         const EXACT: f64 = (1_u64 << 53) as f64;
         self.check(value)?;
         if value.fract() != 0.0 || value.abs() > EXACT {
-            return Err(Error::custom(format!("{value} is not {}", Expected(&self))));
+            return Err(self.mismatch(value));
         }
         self.put_number(value as i128)
     }
@@ -227,21 +228,15 @@ impl<'de> Visitor<'de> for Field<'_> {
             },
             Kind::Int32 | Kind::Int64 | Kind::Uint32 | Kind::Uint64 => match value.parse() {
                 Ok(number) => self.put_number(number),
-                Err(_) => Err(Error::custom(format!(
-                    "{value:?} is not {}",
-                    Expected(&self)
-                ))),
+                Err(_) => Err(self.mismatch(format_args!("{value:?}"))),
             },
-            _ => Err(Error::custom(format!(
-                "{value:?} is not {}",
-                Expected(&self)
-            ))),
+            _ => Err(self.mismatch(format_args!("{value:?}"))),
         }
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<(), A::Error> {
         if !self.field.is_list() || self.is_element {
-            return Err(Error::custom(format!("a list is not {}", Expected(&self))));
+            return Err(self.mismatch("a list"));
         }
         loop {
             let element = Field {
@@ -263,10 +258,7 @@ impl<'de> Visitor<'de> for Field<'_> {
                     Message { message, out }.visit_map(map)
                 })
             }
-            _ => Err(Error::custom(format!(
-                "an object is not {}",
-                Expected(&self)
-            ))),
+            _ => Err(self.mismatch("an object")),
         }
     }
 }
