@@ -198,31 +198,22 @@ fn holds(view: &dyn ReadTransaction, compare: &Compare) -> Result<bool, Fault> {
 fn holds_for(compare: &Compare, kv: &KeyValue) -> bool {
     let given = compare.target_union.as_ref();
     // A missing operand, or one of another target, counts as 0 or empty.
-    let number = |value: i64, pick: fn(&TargetUnion) -> Option<i64>| {
-        value.cmp(&given.and_then(pick).unwrap_or(0))
-    };
-    let ordering = match CompareTarget::try_from(compare.target) {
-        Ok(CompareTarget::Version) => number(kv.version, |given| match given {
-            TargetUnion::Version(number) => Some(*number),
-            _ => None,
-        }),
-        Ok(CompareTarget::Create) => number(kv.create_revision, |given| match given {
-            TargetUnion::CreateRevision(number) => Some(*number),
-            _ => None,
-        }),
-        Ok(CompareTarget::Mod) => number(kv.mod_revision, |given| match given {
-            TargetUnion::ModRevision(number) => Some(*number),
-            _ => None,
-        }),
-        Ok(CompareTarget::Lease) => number(kv.lease, |given| match given {
-            TargetUnion::Lease(number) => Some(*number),
-            _ => None,
-        }),
-        Ok(CompareTarget::Value) => match given {
-            Some(TargetUnion::Value(value)) => kv.value.cmp(value),
-            _ => kv.value[..].cmp(b""),
-        },
-        Err(_) => Ordering::Equal,
+    let ordering = match (CompareTarget::try_from(compare.target), given) {
+        (Ok(CompareTarget::Version), Some(TargetUnion::Version(given))) => kv.version.cmp(given),
+        (Ok(CompareTarget::Version), _) => kv.version.cmp(&0),
+        (Ok(CompareTarget::Create), Some(TargetUnion::CreateRevision(given))) => {
+            kv.create_revision.cmp(given)
+        }
+        (Ok(CompareTarget::Create), _) => kv.create_revision.cmp(&0),
+        (Ok(CompareTarget::Mod), Some(TargetUnion::ModRevision(given))) => {
+            kv.mod_revision.cmp(given)
+        }
+        (Ok(CompareTarget::Mod), _) => kv.mod_revision.cmp(&0),
+        (Ok(CompareTarget::Lease), Some(TargetUnion::Lease(given))) => kv.lease.cmp(given),
+        (Ok(CompareTarget::Lease), _) => kv.lease.cmp(&0),
+        (Ok(CompareTarget::Value), Some(TargetUnion::Value(given))) => kv.value.cmp(given),
+        (Ok(CompareTarget::Value), _) => kv.value[..].cmp(b""),
+        (Err(_), _) => Ordering::Equal,
     };
     match CompareResult::try_from(compare.result) {
         Ok(CompareResult::Equal) => ordering.is_eq(),
