@@ -1,20 +1,24 @@
 //! The reasons why a command ends early.
 
-use std::fmt;
 use std::io::{self, ErrorKind};
 
 /// Each text names the cause and, if there is one, the remedy.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     /// The user has to change something.
+    #[error("{0}")]
     Failed(String),
     /// The source is unreachable, or a disk is full. Another attempt may succeed.
+    #[error("{0}")]
     Unavailable(String),
     /// A database refuses the login or a right. Grants and passwords may arrive late.
+    #[error("{0}")]
     Refused(String),
     /// Another program has locked the SQLite file. `tail` and `serve` wait for that even at their start.
+    #[error("{0}")]
     Locked(String),
     /// The reader of the output has left, as `head` does. This is no failure.
+    #[error("the output was closed")]
     ClosedPipe,
 }
 
@@ -45,17 +49,5 @@ impl From<String> for Error {
 impl From<&str> for Error {
     fn from(text: &str) -> Self {
         Self::Failed(text.to_owned())
-    }
-}
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Failed(text)
-            | Self::Unavailable(text)
-            | Self::Refused(text)
-            | Self::Locked(text) => f.write_str(text),
-            Self::ClosedPipe => f.write_str("the output was closed"),
-        }
     }
 }

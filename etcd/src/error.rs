@@ -386,20 +386,10 @@ impl From<StoreError> for Status {
 }
 
 /// Why an operation did not happen: etcd's rules refused it, or the store failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum Fault {
-    Request(RequestError),
-    Store(StoreError),
-}
-
-impl From<RequestError> for Fault {
-    fn from(error: RequestError) -> Self {
-        Self::Request(error)
-    }
-}
-
-impl From<StoreError> for Fault {
-    fn from(error: StoreError) -> Self {
-        Self::Store(error)
-    }
+    #[error(transparent)]
+    Request(#[from] RequestError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
 }
