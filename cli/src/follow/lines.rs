@@ -30,6 +30,23 @@ struct Line<'a> {
     more: &'a str,
 }
 
+/// A line without a previous value or further fields.
+fn plain<'a>(
+    kind: &'static str,
+    revision: Revision,
+    key: &'a [u8],
+    value: Option<&'a [u8]>,
+) -> Line<'a> {
+    Line {
+        kind,
+        revision,
+        key,
+        value,
+        prev: PrevValue::Unavailable,
+        more: "",
+    }
+}
+
 /// A writer of lines. The methods for whole batches, states and resets flush it.
 pub(crate) struct Lines<W> {
     pub(crate) out: W,
@@ -125,14 +142,8 @@ impl<W: Write> Lines<W> {
         has_rows: bool,
     ) -> Result<(), Error> {
         let value = view.get(key).map(AsRef::as_ref);
-        let line = Line {
-            kind: value.map_or("delete", |_| kind),
-            revision: view.revision(),
-            key,
-            value,
-            prev: PrevValue::Unavailable,
-            more: "",
-        };
+        let kind = value.map_or("delete", |_| kind);
+        let line = plain(kind, view.revision(), key, value);
         self.key(&line, has_rows).map_err(Error::output)
     }
 
@@ -141,14 +152,7 @@ impl<W: Write> Lines<W> {
         self.reset(reason)?;
         let revision = view.revision();
         for (key, value) in view.iter() {
-            let line = Line {
-                kind: "state",
-                revision,
-                key,
-                value: Some(value),
-                prev: PrevValue::Unavailable,
-                more: "",
-            };
+            let line = plain("state", revision, key, Some(value));
             self.key(&line, has_rows).map_err(Error::output)?;
         }
         self.ready(revision)?;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kvwatch::PrevValue;
 use kvwatch_postgres::SlotEvent;
 
-use super::{Line, Lines, write_raw};
+use super::{Line, Lines, plain, write_raw};
 use crate::error::Error;
 use crate::terminal::Escaped;
 
@@ -92,22 +92,6 @@ impl<W: Write> Lines<W> {
 
     fn row(&mut self, line: &Line<'_>) -> Result<(), Error> {
         self.key(line, true).map_err(Error::output)
-    }
-}
-
-fn plain<'a>(
-    kind: &'static str,
-    revision: u64,
-    key: &'a [u8],
-    value: Option<&'a [u8]>,
-) -> Line<'a> {
-    Line {
-        kind,
-        revision,
-        key,
-        value,
-        prev: PrevValue::Unavailable,
-        more: "",
     }
 }
 
