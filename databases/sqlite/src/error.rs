@@ -249,28 +249,14 @@ impl<T> Doing<T> for rusqlite::Result<T> {
 /// A row or one of its columns cannot be read as asked for.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
-pub struct ReadError(Reason);
+pub struct ReadError(pub(crate) Reason);
 
 #[derive(Debug, thiserror::Error)]
-enum Reason {
+pub(crate) enum Reason {
     #[error("the value is not a row: {0}")]
     NotARow(#[source] serde_json::Error),
     #[error("there is no column {0}")]
     Missing(String),
     #[error("column {0} has another type than asked for: {1}")]
     WrongType(String, #[source] FromSqlError),
-}
-
-impl ReadError {
-    pub(crate) fn not_a_row(error: serde_json::Error) -> Self {
-        Self(Reason::NotARow(error))
-    }
-
-    pub(crate) fn missing(column: String) -> Self {
-        Self(Reason::Missing(column))
-    }
-
-    pub(crate) fn wrong_type(column: String, error: FromSqlError) -> Self {
-        Self(Reason::WrongType(column, error))
-    }
 }

@@ -10,7 +10,7 @@ use kvwatch::receives::{AfterState, Next, ReceiveState};
 use kvwatch::{Bookmark, EndReason, EventRef, Hub, WatchOptions, Watcher};
 use serde::de::DeserializeOwned;
 
-use crate::error::{Error, ReadError};
+use crate::error::{Error, ReadError, Reason};
 use crate::follow::reader::TableReader;
 use crate::row::key::{RowKey, table};
 
@@ -177,7 +177,7 @@ fn parse_key(key: &[u8]) -> Result<RowKey, RowsError> {
 fn parse<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> Result<T, RowsError> {
     kvwatch_rows::encoding::decode_json(value).map_err(|error| RowsError::Decode {
         key: String::from_utf8_lossy(key).into_owned(),
-        source: Box::new(ReadError::not_a_row(error)),
+        source: Box::new(ReadError(Reason::NotARow(error))),
     })
 }
 

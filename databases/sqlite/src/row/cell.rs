@@ -3,7 +3,7 @@
 use kvwatch_rows::encoding::{Cell, CellRef};
 use rusqlite::types::{FromSql, Value, ValueRef};
 
-use crate::error::ReadError;
+use crate::error::{ReadError, Reason};
 
 pub(super) fn as_value(cell: &Cell) -> ValueRef<'_> {
     match cell {
@@ -41,6 +41,6 @@ pub(super) fn read<T: FromSql>(
     value: Option<ValueRef<'_>>,
     name: impl Fn() -> String,
 ) -> Result<T, ReadError> {
-    let value = value.ok_or_else(|| ReadError::missing(name()))?;
-    T::column_result(value).map_err(|error| ReadError::wrong_type(name(), error))
+    let value = value.ok_or_else(|| ReadError(Reason::Missing(name())))?;
+    T::column_result(value).map_err(|error| ReadError(Reason::WrongType(name(), error)))
 }

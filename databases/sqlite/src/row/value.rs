@@ -6,7 +6,7 @@ use kvwatch_rows::encoding::{self, Cell, write_cell};
 use rusqlite::types::{FromSql, ValueRef};
 use serde::de::{Deserialize, Deserializer};
 
-use crate::error::ReadError;
+use crate::error::{ReadError, Reason};
 use crate::row::cell;
 
 /// A row of a table, from the value of an event.
@@ -45,7 +45,7 @@ impl Row {
     /// # Errors
     /// If the bytes are not a row.
     pub fn parse(value: &[u8]) -> Result<Self, ReadError> {
-        serde_json::from_slice(value).map_err(ReadError::not_a_row)
+        serde_json::from_slice(value).map_err(|error| ReadError(Reason::NotARow(error)))
     }
 
     /// A column by its name, in any case, as SQLite compares names.
