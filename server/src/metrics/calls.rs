@@ -17,6 +17,7 @@ use tonic::codegen::{BoxFuture, Service};
 use tonic::{Code, Status};
 
 use super::scrape::Scrape;
+use crate::net::session::Served;
 
 /// The status codes of gRPC, in the order of their numbers, as Prometheus's libraries write them.
 const CODES: [&str; 17] = [
@@ -141,11 +142,7 @@ pub(crate) struct CountCalls<S> {
     pub(super) calls: Arc<Calls>,
 }
 
-impl<S> Service<Request<Body>> for CountCalls<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
-    S::Future: Send + 'static,
-{
+impl<S: Served> Service<Request<Body>> for CountCalls<S> {
     type Response = Response<Body>;
     type Error = Infallible;
     type Future = BoxFuture<Response<Body>, Infallible>;
@@ -155,13 +152,11 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let counts = self.calls.of_paths.get(request.uri().path());
-        let Some(call) = counts.map(|counts| counts.call) else {
+        let Some(counts) = self.calls.of_paths.get(request.uri().path()) else {
             return Box::pin(self.service.call(request));
         };
-        if let Some(counts) = counts {
-            counts.started.inc();
-        }
+        counts.started.inc();
+        let call = counts.call;
         let mut end = End {
             calls: Arc::clone(&self.calls),
             path: call.path,

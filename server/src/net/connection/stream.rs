@@ -1,6 +1,5 @@
 //! The bytes between a client and the HTTP server.
 
-use std::fmt;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -10,7 +9,6 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
-use tonic::transport::server::Connected;
 
 use super::entrance::Peer;
 
@@ -33,7 +31,7 @@ pub(crate) struct Connection {
     io: Box<dyn Io>,
     /// What is left of the first bytes.
     begin: Bytes,
-    peer: Peer,
+    pub(crate) peer: Peer,
     traffic: Arc<Traffic>,
     pub(crate) is_http2: bool,
 }
@@ -72,14 +70,6 @@ impl Connection {
             self.traffic.sent.fetch_add(*bytes as u64, Relaxed);
         }
         written
-    }
-}
-
-impl Connected for Connection {
-    type ConnectInfo = Peer;
-
-    fn connect_info(&self) -> Peer {
-        self.peer.clone()
     }
 }
 
@@ -135,13 +125,5 @@ impl AsyncWrite for Connection {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.io).poll_shutdown(cx)
-    }
-}
-
-impl fmt::Debug for Connection {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Connection")
-            .field("peer", &self.peer)
-            .finish_non_exhaustive()
     }
 }
