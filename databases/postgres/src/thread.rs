@@ -2,12 +2,11 @@
 
 use std::panic::resume_unwind;
 use std::pin::pin;
-use std::sync::{Arc, mpsc};
-use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use kvwatch::BuildError;
+use kvwatch::receives::block_until;
 
 use crate::error::Error;
 
@@ -40,24 +39,7 @@ pub(crate) fn run<T: Send + 'static>(
 
 /// Waits on this thread for a future that needs no runtime. `None` is a timeout.
 pub(crate) fn block_on<T>(work: impl Future<Output = T>, timeout: Duration) -> Option<T> {
-    struct Signal(mpsc::Sender<()>);
-
-    impl Wake for Signal {
-        fn wake(self: Arc<Self>) {
-            _ = self.0.send(());
-        }
-    }
-
-    let (signal, woken) = mpsc::channel();
-    let (waker, start, mut work) = (
-        Waker::from(Arc::new(Signal(signal))),
-        Instant::now(),
-        pin!(work),
-    );
-    loop {
-        if let Poll::Ready(done) = work.as_mut().poll(&mut Context::from_waker(&waker)) {
-            return Some(done);
-        }
-        _ = woken.recv_timeout(timeout.checked_sub(start.elapsed())?);
-    }
+    let mut work = pin!(work);
+    let deadline = Instant::now().checked_add(timeout);
+    block_until(deadline, |cx| work.as_mut().poll(cx))
 }
