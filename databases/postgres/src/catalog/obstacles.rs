@@ -229,6 +229,14 @@ fn from_settings(settings: [String; 5]) -> Vec<Obstacle> {
         .collect()
 }
 
+/// Like [`of_refusal`], for a caller that cannot poll instead.
+pub(crate) fn no_slot(error: Error, user: &str) -> Error {
+    match of_refusal(error, user) {
+        Ok(obstacle) => Error::NoSlot(obstacle),
+        Err(outage) => outage,
+    }
+}
+
 /// Turns the server's refusal of a replication connection or a slot into an obstacle. An outage stays an error.
 pub(crate) fn of_refusal(error: Error, user: &str) -> Result<Obstacle, Error> {
     let Error::Server { code, message } = &error else {

@@ -232,12 +232,7 @@ impl Installer {
             Err(error) if error.code() == INSUFFICIENT_PRIVILEGE => {
                 Err(obstacles::of_refusal(error, &plan.config.user)?)
             }
-            Err(error) => {
-                return Err(Error::NoSlot(obstacles::of_refusal(
-                    error,
-                    &plan.config.user,
-                )?));
-            }
+            Err(error) => return Err(obstacles::no_slot(error, &plan.config.user)),
         };
         let is_new = self.earlier.publication.is_none();
         let publication = self.name.publication();

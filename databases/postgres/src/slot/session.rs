@@ -459,15 +459,9 @@ async fn start(
     name: &SlotName,
     has_state: bool,
 ) -> Result<(Connection, u32, State), Error> {
-    let (mut stream, process) = match prepare(&plan.config, db).await {
-        Ok(prepared) => prepared,
-        Err(error) => {
-            return Err(Error::NoSlot(obstacles::of_refusal(
-                error,
-                &plan.config.user,
-            )?));
-        }
-    };
+    let prepared = prepare(&plan.config, db).await;
+    let (mut stream, process) =
+        prepared.map_err(|error| obstacles::no_slot(error, &plan.config.user))?;
     let start = format!(
         "START_REPLICATION SLOT \"{name}\" LOGICAL 0/0 (proto_version '1', publication_names '{}', messages '{has_state}')",
         name.publication()
