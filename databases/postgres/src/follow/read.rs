@@ -18,8 +18,8 @@ use super::hashes::{Fetched, Hashes, row_hash, set_secret};
 use super::round::{REPORT_AFTER, Round};
 use super::state::{Read, State};
 use super::visibility::Visible;
-use crate::catalog::set_local;
 use crate::catalog::table::{Table, number};
+use crate::catalog::{PREAMBLE, set_local};
 use crate::connection::wire::Connection;
 use crate::encode::SETTINGS;
 use crate::error::Error;
@@ -36,6 +36,12 @@ const BYTES_PER_TIMEOUT: usize = 32 << 20;
 
 /// Unlike the flushed position, this one follows commits with `synchronous_commit = off` too.
 pub(crate) const END_OF_LOG: &str = "pg_current_wal_insert_lsn() - '0/0'";
+
+pub(crate) async fn read_end_of_log(db: &mut Connection) -> Result<u64, Error> {
+    let sql = format!("{PREAMBLE} SELECT {END_OF_LOG}");
+    let [position] = db.query_one(&sql).await?;
+    number(&position)
+}
 
 /// The transactions that a read contains.
 pub(super) struct Seen {

@@ -17,7 +17,7 @@ use super::check::StreamCheck;
 use super::description::Description;
 use super::enums::Enums;
 use super::pace::CheckPace;
-use super::read::{END_OF_LOG, Reader};
+use super::read::{Reader, read_end_of_log};
 use super::receiver::{Queue, receive};
 use super::round::{REPORT_AFTER, Round};
 use super::slot::{Slot, flush_log};
@@ -27,7 +27,6 @@ use super::transaction::Transaction;
 use super::visibility::Visible;
 use super::waiting::{Waiting, pause};
 use crate::catalog::PREAMBLE;
-use crate::catalog::table::number;
 use crate::connection::wire::Connection;
 use crate::error::Error;
 use crate::plan::Plan;
@@ -280,11 +279,7 @@ impl Streaming<'_> {
 
     async fn start_sync(&mut self) -> Result<Option<Sync>, Error> {
         let request = self.state.sync_request();
-        let [position] = self
-            .db
-            .query_one(&format!("{PREAMBLE} SELECT {END_OF_LOG}"))
-            .await?;
-        let position = number(&position)?;
+        let position = read_end_of_log(self.db).await?;
         Ok(request.map(|request| Sync {
             request,
             position,

@@ -32,13 +32,11 @@ use super::retention::{after_freeing, free_log, warn_near_limit};
 use super::rights::Rights;
 use super::standby;
 use super::state::{SlotName, State, in_use, useless};
-use crate::catalog::PREAMBLE;
 use crate::catalog::obstacles;
-use crate::catalog::table::number;
 use crate::connection::open::connect;
 use crate::connection::wire::{Connection, server_error};
 use crate::error::{Error, Obstacle};
-use crate::follow::read::END_OF_LOG;
+use crate::follow::read::read_end_of_log;
 use crate::follow::slot::{flush_log, prepare};
 use crate::follow::visibility::Visible;
 use crate::follow::waiting::pause;
@@ -126,9 +124,7 @@ impl Session {
             let grant = rights.get(&mut db, table.oid, &table.relation.name).await?;
             table.relation.shape(&grant)?;
         }
-        let [present] = db
-            .query_one(&format!("{PREAMBLE} SELECT {END_OF_LOG}"))
-            .await?;
+        let present = read_end_of_log(&mut db).await?;
         flush_log(&mut db, true).await?;
         let has_state = publication.order() != Order::Never;
         let (stream, process, state) = start(&plan, &mut db, &name, has_state).await?;
@@ -146,7 +142,7 @@ impl Session {
             has_advanced: false,
             state,
             is_state_current: false,
-            schemas_since: number(&present)?,
+            schemas_since: present,
             has_state,
             load: Load::new(position),
             reader: Reader::default(),
@@ -167,7 +163,7 @@ impl Session {
             delivered: 0,
             confirmed,
             reported: position,
-            present: Some(number(&present)?),
+            present: Some(present),
         };
         session.note_schemas(&[]).await?;
         session.check_loads().await?;

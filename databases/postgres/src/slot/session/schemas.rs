@@ -5,10 +5,8 @@
 //! has the old name too if its first change is from before the rename.
 
 use super::Session;
-use crate::catalog::PREAMBLE;
-use crate::catalog::table::number;
 use crate::error::Error;
-use crate::follow::read::END_OF_LOG;
+use crate::follow::read::read_end_of_log;
 use crate::slot::difference::Difference;
 use crate::slot::record::Order;
 use crate::slot::state::Member;
@@ -18,9 +16,7 @@ impl Session {
     pub(super) async fn note_schemas(&mut self, earlier: &[Member]) -> Result<(), Error> {
         let mut pairs = earlier.iter().zip(self.state.members());
         if pairs.any(|(old, new)| old.oid != new.oid || old.schema != new.schema) {
-            let sql = format!("{PREAMBLE} SELECT {END_OF_LOG}");
-            let [end] = self.db.query_one(&sql).await?;
-            self.schemas_since = number(&end)?;
+            self.schemas_since = read_end_of_log(&mut self.db).await?;
         }
         // The changes that follow a load must have the names of its rows.
         if let (Order::At(position), Some(publication)) =
