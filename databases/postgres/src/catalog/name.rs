@@ -52,6 +52,12 @@ impl Name {
         )
     }
 
+    /// The error for a table that cannot be watched.
+    pub(crate) fn unfit(&self, reason: impl Into<String>) -> Error {
+        let (table, reason) = (self.to_string(), reason.into());
+        Error::Table { table, reason }
+    }
+
     /// The error for a needed column. If the role reads some columns, a grant of the whole table would open the hidden ones.
     pub(crate) fn not_granted(&self, column: &str, role: &str, reads_any: bool) -> Error {
         let list = format!("({})", escape_identifier(column));

@@ -302,8 +302,7 @@ pub(crate) fn number<T: std::str::FromStr>(text: &str) -> Result<T, Error> {
 
 impl Table {
     pub(crate) fn unfit(&self, reason: impl Into<String>) -> Error {
-        let (table, reason) = (self.name.to_string(), reason.into());
-        Error::Table { table, reason }
+        self.name.unfit(reason)
     }
 
     pub(crate) fn warn_of_rival_key(&self) {

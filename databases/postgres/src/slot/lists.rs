@@ -105,13 +105,9 @@ impl Expected {
             return Ok(());
         }
 
-        let stop = |reason: String| {
-            let table = table.name.to_string();
-            Err(Error::Table { table, reason })
-        };
         if list.is_some_and(BTreeSet::is_empty) {
             let advice = ask_for_list(table.name, slot, &self.load_flags);
-            return stop(format!("it {advice}"));
+            return Err(table.name.unfit(format!("it {advice}")));
         }
         // Each chosen name existed when the consumer connected.
         let is_lost = |name: &String| !access.has_column(name);
@@ -151,7 +147,7 @@ impl Expected {
         };
         let flags = self.install_flags(table.name, &shown, shows_all);
         let command = format!("kvwatch install URL --slot {slot} {flags}");
-        stop(format!("{cause} `{command}`"))
+        Err(table.name.unfit(format!("{cause} `{command}`")))
     }
 
     /// The flags that record the `shown` columns, or clear the list.

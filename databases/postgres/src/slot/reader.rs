@@ -107,12 +107,9 @@ impl Reader {
             Err(error) if MIGRATION_ERRORS.contains(&error.code()) => None,
             // No retry helps.
             Err(error) if error.code() == UNTRANSLATABLE => {
-                return Err(Error::Table {
-                    table: member.name().to_string(),
-                    reason: format!(
-                        "one of its rows cannot be read ({error}): correct that value, or leave its column out"
-                    ),
-                });
+                return Err(member.name().unfit(format!(
+                    "one of its rows cannot be read ({error}): correct that value, or leave its column out"
+                )));
             }
             found => found?,
         };
@@ -201,9 +198,9 @@ impl TableReader {
             .find_key(&names)
             .filter(|_| shape.key_kind == KeyKind::Unique);
         let order = order.ok_or_else(|| {
-            relation.unfit(
-                "it has no key, which a slot with a state needs: add a primary key".to_owned(),
-            )
+            relation
+                .name
+                .unfit("it has no key, which a slot with a state needs: add a primary key")
         })?;
         let select = layout.select(|position| shape.shows(position) || order.contains(&position));
         let mut table = LockedTable {

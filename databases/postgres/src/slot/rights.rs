@@ -224,14 +224,11 @@ impl Rights {
         let Some(successor) = self.successor(oid) else {
             return Ok(());
         };
-        Err(Error::Table {
-            table: name.to_string(),
-            reason: format!(
-                "it was installed as {}, and would show the columns that are hidden there: give it its own --columns, or remove \
-                 it from the slot",
-                successor.name
-            ),
-        })
+        Err(name.unfit(format!(
+            "it was installed as {}, and would show the columns that are hidden there: give it its own --columns, or remove \
+             it from the slot",
+            successor.name
+        )))
     }
 
     /// A table's own list comes first. Its waiting changes may have a name that another chosen table has today.

@@ -106,7 +106,7 @@ impl Relation {
     fn check_chosen(&self, grant: &Grant<'_>) -> Result<(), Error> {
         for name in grant.required {
             let Some(column) = grant.access.column(name).filter(|column| column.is_shown()) else {
-                return Err(self.unfit(format!(
+                return Err(self.name.unfit(format!(
                     "the chosen column {name:?} was dropped, renamed or revoked: restart the consumer with today's names in \
                      --columns, or grant the column again"
                 )));
@@ -140,18 +140,13 @@ impl Relation {
             }
         };
         if let Some(hidden) = key.iter().find(|position| !shown.contains(position)) {
-            return Err(self.unfit(format!(
+            return Err(self.name.unfit(format!(
                 "the key of its earlier changes has column {:?}, which is hidden now: choose it too, show it in --earlier, or consume those without a choice of columns, \
                  as a role that may read all of them. If the table has a list, clear it for that run with `install --columns 'TABLE=*'`",
                 self.columns[*hidden].name
             )));
         }
         Ok((key, kind))
-    }
-
-    pub(super) fn unfit(&self, reason: String) -> Error {
-        let table = self.name.to_string();
-        Error::Table { table, reason }
     }
 }
 
