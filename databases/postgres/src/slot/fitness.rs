@@ -41,12 +41,7 @@ pub(super) fn require_unrelated(table: &Table, publication: &Publication) -> Res
 
 /// Fails if the server cannot have a slot, or if a slot's log could fill its disk and the caller has not said that this `is_safe`.
 pub(super) async fn require_fit_server(db: &mut Connection, is_safe: bool) -> Result<(), Error> {
-    if let Some(obstacle) = obstacles::judge(db, &[])
-        .await?
-        .of_server
-        .into_iter()
-        .next()
-    {
+    if let Some(obstacle) = obstacles::judge(db, &[]).await?.decide()? {
         return Err(Error::NoSlot(obstacle));
     }
     if !is_safe {

@@ -80,12 +80,7 @@ pub(super) async fn install(plan: Plan, name: SlotName, wishes: Wishes) -> Resul
     if has_state || !lists.is_empty() {
         plan.require_single_lists()?;
     }
-    new_tables.retain(|table| {
-        earlier
-            .members()
-            .iter()
-            .all(|member| member.oid != table.oid)
-    });
+    new_tables.retain(|table| earlier.member(table.oid).is_none());
     let is_load_due = is_load_due(&earlier, &new_tables);
     let mut installer = Installer {
         db,
