@@ -309,11 +309,7 @@ impl Table {
         if !self.has_rival_key {
             return;
         }
-        let key = Vec::from_iter(
-            self.key_columns()
-                .map(|column| escape_identifier(&column.name)),
-        )
-        .join(", ");
+        let key = self.key_list();
         warn_once(&format!(
             "table {0} has several unique indexes that could name its rows, so another follower may use other keys than \
              ({key}): pin them with `ALTER TABLE {0} ADD PRIMARY KEY ({key})`, or leave the other columns out with --columns",
@@ -324,6 +320,11 @@ impl Table {
     /// The columns as a list for SQL.
     pub(crate) fn column_list(&self) -> String {
         Vec::from_iter(self.columns.iter().map(|it| escape_identifier(&it.name))).join(", ")
+    }
+
+    /// The key's columns as a list for SQL.
+    fn key_list(&self) -> String {
+        Vec::from_iter(self.key_columns().map(|it| escape_identifier(&it.name))).join(", ")
     }
 
     pub(crate) fn key_columns(&self) -> impl Iterator<Item = &Column> {
@@ -337,10 +338,7 @@ impl Table {
             return name;
         }
         // A key does not cover inheriting tables.
-        let key = self
-            .key_columns()
-            .map(|column| escape_identifier(&column.name));
-        let key = Vec::from_iter(key).join(", ");
+        let key = self.key_list();
         let columns = self.column_list();
         format!(
             "(SELECT DISTINCT ON ({key}) {columns} FROM {name} t ORDER BY {key}, ROW({columns})::text) t"
