@@ -2,7 +2,7 @@
 
 use crate::catalog::choice::{Choice, Columns};
 use crate::catalog::name::Name;
-use crate::catalog::table::{Table, describe_all, describe_each, number, publications};
+use crate::catalog::table::{Keyless, Table, describe_all, describe_each, number, publications};
 use crate::catalog::{PREAMBLE, PREFIX, installed_name, obstacles};
 use crate::connection::open::connect;
 use crate::connection::wire::Connection;
@@ -113,7 +113,7 @@ async fn describe_installed(db: &mut Connection) -> Result<(Vec<Table>, Vec<Obst
     choices.dedup_by(|one, other| one.name == other.name);
     let mut tables = Vec::new();
     let mut skipped = Vec::new();
-    for described in describe_each(db, &choices, &[]).await? {
+    for described in describe_each(db, &choices, &[], Keyless::Never).await? {
         match described {
             Ok(table) => tables.push(table),
             Err(Error::Table { table, reason }) => skipped.push(Obstacle::new(

@@ -92,7 +92,7 @@ pub(crate) async fn describe_all(
     choices: &[Choice],
     known: &[KnownKey],
 ) -> Result<Vec<Table>, Error> {
-    require_all(describe_each(db, choices, known).await?)
+    require_all(describe_each(db, choices, known, Keyless::Never).await?)
 }
 
 /// Like [`describe_all`], but a table whose replica identity is `FULL` may have an empty key.
@@ -100,12 +100,12 @@ pub(crate) async fn describe_for_slot(
     db: &mut Connection,
     choices: &[Choice],
 ) -> Result<Vec<Table>, Error> {
-    require_all(describe(db, choices, &[], Keyless::IfFull).await?)
+    require_all(describe_each(db, choices, &[], Keyless::IfFull).await?)
 }
 
 /// Whether a table may lack a key.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Keyless {
+pub(crate) enum Keyless {
     Never,
     IfFull,
 }
@@ -126,14 +126,6 @@ fn require_all(described: Vec<Result<Table, Error>>) -> Result<Vec<Table>, Error
 
 /// Describes each table by itself, with two requests for all of them.
 pub(crate) async fn describe_each(
-    db: &mut Connection,
-    choices: &[Choice],
-    known: &[KnownKey],
-) -> Result<Vec<Result<Table, Error>>, Error> {
-    describe(db, choices, known, Keyless::Never).await
-}
-
-async fn describe(
     db: &mut Connection,
     choices: &[Choice],
     known: &[KnownKey],
