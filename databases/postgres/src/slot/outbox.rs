@@ -47,11 +47,14 @@ impl Outbox {
     }
 
     pub(super) fn push_commit(&mut self, event: SlotEvent, end: u64) {
-        let last = self
-            .gaps
+        self.last_batch().push((event, end));
+    }
+
+    /// The batch that has the newest events.
+    fn last_batch(&mut self) -> &mut Batch {
+        self.gaps
             .back_mut()
-            .map_or(&mut self.ready, |gap| &mut gap.events);
-        last.push((event, end));
+            .map_or(&mut self.ready, |gap| &mut gap.events)
     }
 
     pub(super) fn push_gap(&mut self, table: u32, commit: u64, key: KeyValues) {
@@ -66,10 +69,7 @@ impl Outbox {
     /// Drops the events of the unfinished transaction with this `commit`.
     pub(super) fn drop_unfinished(&mut self, commit: u64) {
         self.gaps.retain(|gap| gap.commit != commit);
-        let last = self
-            .gaps
-            .back_mut()
-            .map_or(&mut self.ready, |gap| &mut gap.events);
+        let last = self.last_batch();
         let is_end =
             |event: &SlotEvent| matches!(event, SlotEvent::Commit { .. } | SlotEvent::CaughtUp);
         while last.pop_if(|(event, _)| !is_end(event)).is_some() {}
