@@ -184,33 +184,6 @@ impl Table {
         })
     }
 
-    /// Like [`inspect`](Self::inspect), for the name under which a table is watched. The table keeps that
-    /// spelling, and so its keys, even if a migration has changed the case of its name.
-    pub(crate) fn inspect_watched(
-        connection: &Connection,
-        definitions: &Definitions,
-        name: &str,
-        chosen: Option<&[String]>,
-    ) -> Result<Self, Error> {
-        let mut table = Self::inspect(connection, definitions, name, chosen)?;
-        name.clone_into(&mut table.name);
-        Ok(table)
-    }
-
-    /// Like [`inspect_watched`](Self::inspect_watched). `None` if a migration has left no ordinary table of this name.
-    /// A table that has lost its key is an error, because it still has rows.
-    pub(crate) fn if_watchable(
-        connection: &Connection,
-        definitions: &Definitions,
-        name: &str,
-        chosen: Option<&[String]>,
-    ) -> Result<Option<Self>, Error> {
-        match Self::inspect_watched(connection, definitions, name, chosen) {
-            Err(Error::NoSuchTable { .. } | Error::NotATable { .. }) => Ok(None),
-            table => table.map(Some),
-        }
-    }
-
     pub(crate) fn watches(&self, column: &str) -> bool {
         self.columns.iter().any(|it| it.is_called(column))
     }

@@ -5,10 +5,12 @@ use std::collections::HashMap;
 use kvwatch_log::Retention;
 use rusqlite::Connection;
 
+use crate::capture::definitions::Definitions;
 use crate::capture::retention;
-use crate::capture::schema::query;
+use crate::capture::schema::{Table, query};
 use crate::capture::state::unless_dropped;
 use crate::capture::triggers::{chosen_in, logged_in};
+use crate::error::Error;
 
 /// The watched name and the trigger for inserts of each table that still has that name.
 const INSERT_TRIGGERS: &str = "SELECT substr(name, length('kvwatch_insert_') + 1) AS watched, sql FROM sqlite_master \
@@ -23,6 +25,32 @@ pub(crate) struct Choice {
 }
 
 impl Choice {
+    /// Like [`Table::inspect`], for the name under which the table is watched. The table keeps that
+    /// spelling, and so its keys, even if a migration has changed the case of its name.
+    pub(crate) fn inspect(
+        &self,
+        connection: &Connection,
+        definitions: &Definitions,
+    ) -> Result<Table, Error> {
+        let chosen = self.columns.as_deref();
+        let mut table = Table::inspect(connection, definitions, &self.table, chosen)?;
+        table.name.clone_from(&self.table);
+        Ok(table)
+    }
+
+    /// Like [`inspect`](Self::inspect). `None` if a migration has left no ordinary table of this name.
+    /// A table that has lost its key is an error, because it still has rows.
+    pub(crate) fn if_watchable(
+        &self,
+        connection: &Connection,
+        definitions: &Definitions,
+    ) -> Result<Option<Table>, Error> {
+        match self.inspect(connection, definitions) {
+            Err(Error::NoSuchTable { .. } | Error::NotATable { .. }) => Ok(None),
+            table => table.map(Some),
+        }
+    }
+
     /// Repairs of earlier releases gave the keys a new letter case, and left the old one in the settings.
     fn spell_as_logged(&mut self, connection: &Connection) -> rusqlite::Result<()> {
         let sql = "SELECT name FROM kvwatch_shapes WHERE id = (SELECT shape FROM kvwatch_tables WHERE name = ?1)";

@@ -124,8 +124,8 @@ impl TableReader {
         let connection = file::connect(path)?;
         let definitions = Definitions::read(&connection)?;
         let mut described = Vec::new();
-        for Choice { table, columns } in watched(&connection)? {
-            match Table::if_watchable(&connection, &definitions, &table, columns.as_deref()) {
+        for choice in watched(&connection)? {
+            match choice.if_watchable(&connection, &definitions) {
                 Ok(Some(table)) => described.push((
                     references::describe(&connection, &definitions, &table.name, &table.columns)?,
                     table.name,
@@ -231,11 +231,11 @@ fn read_tables(
     let mut missing = Vec::new();
     let definitions = Definitions::read(connection)?;
     let dropped = dropped::except(connection, named).doing("read the watched tables")?;
-    for Choice { table, columns } in watched(connection)? {
-        if !may_match(selector, &table) || choices::contains(&dropped, &table) {
+    for choice in watched(connection)? {
+        if !may_match(selector, &choice.table) || choices::contains(&dropped, &choice.table) {
             continue;
         }
-        match Table::if_watchable(connection, &definitions, &table, columns.as_deref()) {
+        match choice.if_watchable(connection, &definitions) {
             Ok(Some(table)) => {
                 schema.set(
                     &table.name,
@@ -248,8 +248,8 @@ fn read_tables(
                 })?;
             }
             Err(error @ Error::Sqlite { .. }) => return Err(error),
-            _ if has_state => missing.push(table),
-            Ok(None) => return Err(LostTable::missing(&table).into()),
+            _ if has_state => missing.push(choice.table),
+            Ok(None) => return Err(LostTable::missing(&choice.table).into()),
             Err(error) => return Err(error),
         }
     }

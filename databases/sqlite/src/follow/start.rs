@@ -11,7 +11,6 @@ use crate::capture::catalog::Catalog;
 use crate::capture::choices::{self, Choices};
 use crate::capture::definitions::Definitions;
 use crate::capture::dropped;
-use crate::capture::schema::Table;
 use crate::capture::settings::{Choice, Settings};
 use crate::capture::shadow::is_shadow;
 use crate::capture::state::{self, FORMAT, Health, Position};
@@ -251,9 +250,7 @@ fn refuse_renamed(
         return Ok(());
     };
     for choice in settings.tables.iter().filter(|it| it.columns.is_some()) {
-        if Table::if_watchable(log, definitions, &choice.table, choice.columns.as_deref())?
-            .is_none()
-        {
+        if choice.if_watchable(log, definitions)?.is_none() {
             let (missing, table) = (choice.table.clone(), new.table.clone());
             return Err(Error::MaybeRenamed { missing, table });
         }

@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::capture::catalog::Catalog;
 use crate::capture::choices::{self, Choices};
 use crate::capture::definitions::Definitions;
-use crate::capture::schema::{Table, query, quote, value};
+use crate::capture::schema::{query, quote, value};
 use crate::capture::settings::{Choice, Settings};
 use crate::capture::state::{self, GAP, Position, unless_dropped};
 use crate::capture::triggers::{self, INSERT, SHAPE, image};
@@ -177,12 +177,7 @@ pub(crate) fn announce_rows(
     definitions: &Definitions,
     choice: &Choice,
 ) -> Result<(), Error> {
-    let table = Table::inspect_watched(
-        connection,
-        definitions,
-        &choice.table,
-        choice.columns.as_deref(),
-    )?;
+    let table = choice.inspect(connection, definitions)?;
     let from = format!("FROM {}", quote(&table.name));
     let announce = || {
         let count = format!("SELECT count(*) FROM (SELECT 1 {from} LIMIT {MAX_COPIED_ROWS} + 1)");

@@ -79,14 +79,8 @@ pub(super) fn inspect(
 ) -> Result<Vec<Found>, Error> {
     let cascades = Cascades::read(connection, definitions).doing("read the foreign keys")?;
     let inspect = |choice: &Choice| {
-        let table = shadow::refuse(definitions, &choice.table).and_then(|()| {
-            Table::inspect_watched(
-                connection,
-                definitions,
-                &choice.table,
-                choice.columns.as_deref(),
-            )
-        });
+        let table = shadow::refuse(definitions, &choice.table)
+            .and_then(|()| choice.inspect(connection, definitions));
         let conflicts = |table: &Table| {
             Conflicts::of(connection, definitions, &cascades, table).doing("read the indexes")
         };
