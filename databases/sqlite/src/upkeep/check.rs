@@ -109,13 +109,7 @@ pub(crate) fn migrated(
         }
         return Ok(Some(Migrated::Only {
             tables: Vec::from_iter(tables),
-            widened: widened(
-                connection,
-                &inspection.definitions,
-                settings,
-                &checked,
-                compare,
-            )?,
+            widened: widened(connection, inspection, &checked, compare)?,
         }));
     }
     if !outdated.is_empty() {
@@ -131,11 +125,11 @@ pub(crate) fn migrated(
 /// columns correctly.
 fn widened(
     connection: &Connection,
-    definitions: &Definitions,
-    settings: &Settings,
+    inspection: &Inspection,
     checked: &Catalog,
     mut compare: Compare,
 ) -> Result<Vec<String>, Error> {
+    let (definitions, settings) = (&inspection.definitions, &inspection.settings);
     let doing = "look for added columns";
     let now = Catalog::read(connection).doing(doing)?;
     let mut widened = Vec::new();
@@ -228,9 +222,7 @@ pub(crate) fn lost_table(
         settings,
         found,
     } = inspection;
-    let is_needed = |table: &str| {
-        needed.is_empty() || needed.iter().any(|name| name.eq_ignore_ascii_case(table))
-    };
+    let is_needed = |table: &str| needed.is_empty() || choices::contains(needed, table);
     for (choice, table) in found {
         if let Err(cause) = table
             && is_needed(&choice.table)
