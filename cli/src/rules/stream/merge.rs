@@ -17,15 +17,11 @@ struct Range {
     end: End,
 }
 
-struct Ranges {
-    watched: Vec<Range>,
-    /// The starts and ends of the request's parts.
-    requested: Vec<(Vec<u8>, End)>,
-}
-
 /// A position in the state. It keeps one key per range, so that a page costs no search in every group.
 pub(super) struct Merge {
-    ranges: Ranges,
+    ranges: Vec<Range>,
+    /// The starts and ends of the request's parts.
+    requested: Vec<(Vec<u8>, End)>,
     heads: BinaryHeap<Reverse<Head>>,
 }
 
@@ -61,10 +57,8 @@ impl Merge {
             .map(|(start, end)| (start.to_vec(), end))
             .collect();
         Self {
-            ranges: Ranges {
-                watched: ranges,
-                requested,
-            },
+            ranges,
+            requested,
             heads,
         }
     }
@@ -77,7 +71,7 @@ impl Merge {
                 return Some(head.key.clone());
             }
             let Reverse(Head { key, range, .. }) = self.heads.pop()?;
-            if let Some(key) = self.ranges.first(view, range, from.max(&key)) {
+            if let Some(key) = self.first(view, range, from.max(&key)) {
                 self.heads.push(Reverse(Head {
                     key,
                     is_bound: false,
@@ -86,12 +80,10 @@ impl Merge {
             }
         }
     }
-}
 
-impl Ranges {
     /// The first requested row of a range from a key on.
     fn first(&self, view: &View, range: usize, from: &[u8]) -> Option<Bytes> {
-        let Range { group, end } = &self.watched[range];
+        let Range { group, end } = &self.ranges[range];
         let mut from = from;
         loop {
             let (found, _) = view.range([group, from].concat()..).next()?;
