@@ -162,7 +162,12 @@ async fn start(args: &Run, probe: &Probe, ledger: Existing, stop: Stop) -> Resul
     let keeper = &RefCell::new(keeper);
     let has_follower_failed = launcher.has_follower_failed.clone();
     let follower_ended = Notify::new();
-    let feed = Followed::new(work, args.once, &follower_ended, last_start);
+    let feed = Followed {
+        work,
+        is_once: args.once,
+        follower_ended: Some(&follower_ended),
+        last_start,
+    };
     let runner = Runner::new(args, mode, feed, keeper, launcher, probe, limit)?;
     let inlet = RefCell::new(Inlet {
         work,

@@ -28,27 +28,11 @@ pub(super) trait FollowedWork: Work + Output {
 
 /// The runner's side of the work.
 pub(super) struct Followed<'a> {
-    work: &'a RefCell<dyn FollowedWork>,
-    is_once: bool,
+    pub(super) work: &'a RefCell<dyn FollowedWork>,
+    pub(super) is_once: bool,
     /// `None` once `--once` has waited for it.
-    follower_ended: Option<&'a Notify>,
-    last_start: Midway,
-}
-
-impl<'a> Followed<'a> {
-    pub(super) fn new(
-        work: &'a RefCell<dyn FollowedWork>,
-        is_once: bool,
-        follower_ended: &'a Notify,
-        last_start: Midway,
-    ) -> Self {
-        Self {
-            work,
-            is_once,
-            follower_ended: Some(follower_ended),
-            last_start,
-        }
-    }
+    pub(super) follower_ended: Option<&'a Notify>,
+    pub(super) last_start: Midway,
 }
 
 impl Feed for Followed<'_> {
