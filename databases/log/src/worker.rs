@@ -31,10 +31,7 @@ fn run<D: LogDatabase>(core: &Core<D>, look_every: Option<Duration>) {
     let mut expires: Option<Instant> = None;
     loop {
         let until_expiry = expires.map(|at| at.saturating_duration_since(Instant::now()));
-        let timeout = match (look_every, until_expiry) {
-            (Some(look), Some(expiry)) => Some(look.min(expiry)),
-            (look, expiry) => look.or(expiry),
-        };
+        let timeout = [look_every, until_expiry].into_iter().flatten().min();
         let Some(is_exceeded) = core.limits.wait(timeout) else {
             return;
         };
