@@ -92,7 +92,7 @@ pub(crate) async fn describe_all(
     choices: &[Choice],
     known: &[KnownKey],
 ) -> Result<Vec<Table>, Error> {
-    require_all(describe_each(db, choices, known).await?)
+    require_all(describe_each(db, choices, known, Keyless::Never).await?)
 }
 
 /// Like [`describe_all`], but a table whose replica identity is `FULL` may have an empty key.
@@ -100,12 +100,12 @@ pub(crate) async fn describe_for_slot(
     db: &mut Connection,
     choices: &[Choice],
 ) -> Result<Vec<Table>, Error> {
-    require_all(describe(db, choices, &[], Keyless::IfFull).await?)
+    require_all(describe_each(db, choices, &[], Keyless::IfFull).await?)
 }
 
 /// Whether a table may lack a key.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Keyless {
+pub(crate) enum Keyless {
     Never,
     IfFull,
 }
@@ -126,14 +126,6 @@ fn require_all(described: Vec<Result<Table, Error>>) -> Result<Vec<Table>, Error
 
 /// Describes each table by itself, with two requests for all of them.
 pub(crate) async fn describe_each(
-    db: &mut Connection,
-    choices: &[Choice],
-    known: &[KnownKey],
-) -> Result<Vec<Result<Table, Error>>, Error> {
-    describe(db, choices, known, Keyless::Never).await
-}
-
-async fn describe(
     db: &mut Connection,
     choices: &[Choice],
     known: &[KnownKey],
@@ -302,19 +294,14 @@ pub(crate) fn number<T: std::str::FromStr>(text: &str) -> Result<T, Error> {
 
 impl Table {
     pub(crate) fn unfit(&self, reason: impl Into<String>) -> Error {
-        let (table, reason) = (self.name.to_string(), reason.into());
-        Error::Table { table, reason }
+        self.name.unfit(reason)
     }
 
     pub(crate) fn warn_of_rival_key(&self) {
         if !self.has_rival_key {
             return;
         }
-        let key = Vec::from_iter(
-            self.key_columns()
-                .map(|column| escape_identifier(&column.name)),
-        )
-        .join(", ");
+        let key = self.key_list();
         warn_once(&format!(
             "table {0} has several unique indexes that could name its rows, so another follower may use other keys than \
              ({key}): pin them with `ALTER TABLE {0} ADD PRIMARY KEY ({key})`, or leave the other columns out with --columns",
@@ -325,6 +312,11 @@ impl Table {
     /// The columns as a list for SQL.
     pub(crate) fn column_list(&self) -> String {
         Vec::from_iter(self.columns.iter().map(|it| escape_identifier(&it.name))).join(", ")
+    }
+
+    /// The key's columns as a list for SQL.
+    fn key_list(&self) -> String {
+        Vec::from_iter(self.key_columns().map(|it| escape_identifier(&it.name))).join(", ")
     }
 
     pub(crate) fn key_columns(&self) -> impl Iterator<Item = &Column> {
@@ -338,10 +330,7 @@ impl Table {
             return name;
         }
         // A key does not cover inheriting tables.
-        let key = self
-            .key_columns()
-            .map(|column| escape_identifier(&column.name));
-        let key = Vec::from_iter(key).join(", ");
+        let key = self.key_list();
         let columns = self.column_list();
         format!(
             "(SELECT DISTINCT ON ({key}) {columns} FROM {name} t ORDER BY {key}, ROW({columns})::text) t"
