@@ -133,6 +133,7 @@ class EarlierTest(SlotTest):
                 self.execute(f"REVOKE SELECT({column}) ON t FROM reader")
                 flags = [flag.replace(f"{column},e", "e") for flag in flags]
                 self.assertEqual(self.question(*flags, lapsed, url=url), "public.t=id,?n,?name,-ssn,?masked")
+                self.assertIn("has lapsed", self.messages)
                 self.assertEqual(self.rows(*flags, lapsed, self.earlier("t=id,-n,name,-ssn,-masked"), url=url), [{"id": 1, "name": "ada"}])
 
     def test_answer_lapses_at_the_next_migration(self):
@@ -145,6 +146,14 @@ class EarlierTest(SlotTest):
         self.execute("""ALTER TABLE t DROP a; ALTER TABLE t RENAME c TO a; ALTER TABLE t ADD b text;
             INSERT INTO t VALUES(2, 'a', 'hidden'); ALTER TABLE t RENAME b TO d""")
         self.assertEqual(self.question(lapsed, url=self.reader), "public.t=id,?a,?b")
+
+    def test_lapsed_answer_stays_lapsed(self):
+        self.after_insert("ALTER TABLE t DROP masked; GRANT SELECT(name) ON t TO reader; ALTER TABLE t RENAME name TO title")
+        self.question(url=self.reader)
+        self.assertNotIn("has lapsed", self.messages)
+        lapsed = self.earlier("t=id,-n,name,-ssn,masked")
+        self.execute("ALTER TABLE t ADD masked text; ALTER TABLE t DROP masked")
+        self.question(lapsed, url=self.reader)
 
     def test_answer_shows_no_recreated_secret(self):
         migration = "ALTER TABLE t DROP ssn, ADD ssn text, ADD x text; GRANT SELECT(x) ON t TO reader; UPDATE t SET ssn = 'hidden'"

@@ -44,10 +44,10 @@ fn replace_former_names(name: &str, expected: &mut Value) {
         "former_names" => {
             expected["lines"][0]["row"] = json!({"id": 11, "title": "as title"});
             expected["lines"][1]["row"] = json!({"id": 12, "heading": "as heading"});
-            "tail --columns docs=name,topic --earlier docs=id,title,-price@f2b44c97 \
-             --earlier docs=id,-price,heading@f2b44c97 --earlier docs=id,-price,name,topic@f2b44c97"
+            "tail --columns docs=name,topic --earlier docs=id,title,-price@5d1fb596 \
+             --earlier docs=id,-price,heading@5d1fb596 --earlier docs=id,-price,name,topic@5d1fb596"
         }
-        "same_name" => "run --columns docs=title --earlier docs=id,title,-price@fe19b937 -- cat",
+        "same_name" => "run --columns docs=title --earlier docs=id,title,-price@11437047 -- cat",
         _ => return,
     };
     expected["words"] = words.split(' ').collect();

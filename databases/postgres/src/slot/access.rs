@@ -31,6 +31,8 @@ pub(super) struct Access {
     columns: Vec<CurrentColumn>,
     /// The numbers of the dropped columns that the slot's changes may still have.
     dropped: Vec<u16>,
+    /// The number of the newest column, even if it was dropped.
+    last_number: u16,
 }
 
 #[derive(Deserialize)]
@@ -91,14 +93,11 @@ impl Access {
             return Err(row_security_refusal(table));
         }
         if self.columns.is_empty() && !self.reads_all {
-            return Err(Error::Table {
-                table: table.to_string(),
-                reason: format!(
-                    "it was dropped with its grants, and the slot still has changes of it: consume those as its owner, or \
-                     create it again, and grant {} only the columns that it may show",
-                    self.role
-                ),
-            });
+            return Err(table.unfit(format!(
+                "it was dropped with its grants, and the slot still has changes of it: consume those as its owner, or \
+                 create it again, and grant {} only the columns that it may show",
+                self.role
+            )));
         }
         // A table without a key needs any column.
         let reads_none = !self.columns.iter().any(|column| column.is_readable);
@@ -141,6 +140,8 @@ impl Access {
     /// be the same in each build.
     pub(super) fn stamp(&self, chosen: &Columns) -> u32 {
         let mut digest = Context::new(&SHA256);
+        // Adding a column and dropping it again must not bring an old stamp back.
+        digest.update(&self.last_number.to_be_bytes());
         for column in &self.columns {
             let CurrentColumn { number, name, .. } = column;
             digest.update(format!("{number} {name} {}\0", self.shows(column, chosen)).as_bytes());
@@ -272,7 +273,7 @@ fn query(tables: &[Subject<'_>], slot: &SlotName) -> String {
     format!(
         "SELECT json_build_object('role', quote_ident(current_user), 'is_replaced', c.oid IS DISTINCT FROM wanted.id,
             'dropped', ARRAY(SELECT attnum FROM pg_attribute WHERE attrelid = c.oid AND attisdropped AND {is_recent}),
-            'index', indexrelid::int8, 'has_primary_key', indisprimary IS TRUE, 'has_row_security', row_security_active(c.oid) IS TRUE,
+            'last_number', coalesce(relnatts, 0), 'index', indexrelid::int8, 'has_primary_key', indisprimary IS TRUE, 'has_row_security', row_security_active(c.oid) IS TRUE,
             'reads_all', coalesce(has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE'),
                 pg_has_role('pg_read_all_data', 'USAGE')
                     OR (SELECT pg_has_role(pubowner, 'USAGE') FROM pg_publication WHERE pubname = '{publication}'), false),

@@ -12,7 +12,7 @@ use crate::plan::Plan;
 pub(super) struct Answer {
     table: Name,
     names: Vec<String>,
-    stamp: u32,
+    pub(super) stamp: u32,
     /// Has one entry per name.
     pub(super) is_shown: Vec<bool>,
 }
@@ -60,8 +60,8 @@ impl Answer {
         })
     }
 
-    pub(super) fn is_for(&self, table: &Name, names: &[&str], stamp: u32) -> bool {
-        self.table == *table && self.names == names && self.stamp == stamp
+    pub(super) fn is_for(&self, table: &Name, names: &[&str]) -> bool {
+        self.table == *table && self.names == names
     }
 }
 

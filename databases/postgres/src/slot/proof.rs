@@ -2,13 +2,14 @@
 //!
 //! A change has the names of its commit, and the catalog has today's names and rights. **A consumer that hides columns shows a
 //! name only if the catalog [proves](super::access::Access::proves) that it means a shown column.** If a shown column may be
-//! behind an unproven name, the consumer stops until the user gives an [`Answer`](super::earlier::Answer) for that list of names.
+//! behind an unproven name, the consumer stops until the user gives an [`Answer`] for that list of names.
 //!
 //! Any guess would leak or lose a value: `DROP ssn, ADD ssn` after a change leaves the same names and the same catalog as
 //! `DROP x, ADD ssn` before it.
 
 use super::access::CurrentColumn;
 use super::difference::{quote, with_schema};
+use super::earlier::Answer;
 use super::rights::Grant;
 use crate::catalog::name::{Name, spell};
 use crate::error::Error;
@@ -68,10 +69,7 @@ impl Proof<'_> {
         };
         let mut answer = None;
         if verdicts.contains(&Verdict::Unproven) && access.stored().any(may_have_other_name) {
-            let stamp = access.stamp(chosen);
-            let mut answers = grant.answers.iter();
-            let own = answers.find(|answer| answer.is_for(self.table, names, stamp));
-            answer = Some(own.ok_or_else(|| self.ask(stamp))?);
+            answer = Some(self.require_answer()?);
         }
         let mut shown = Vec::new();
         for (position, name) in names.iter().enumerate() {
@@ -101,7 +99,19 @@ impl Proof<'_> {
         Ok(shown)
     }
 
-    fn ask(&self, stamp: u32) -> Error {
+    /// Finds the answer for these names and today's stamp. The error is the question.
+    fn require_answer(&self) -> Result<&Answer, Error> {
+        let stamp = self.grant.access.stamp(self.grant.chosen);
+        let mut lapse = "";
+        for answer in self.grant.answers {
+            if answer.is_for(self.table, self.names) {
+                if answer.stamp == stamp {
+                    return Ok(answer);
+                }
+                lapse = "your --earlier for these names has lapsed, because the table's columns or rights have changed. A name that \
+                         it shows may be hidden now, so decide each `?` again. As before, ";
+            }
+        }
         let items = self.names.iter().map(|name| match self.judge(name) {
             Verdict::Shown => spell(name),
             Verdict::Hidden => format!("-{}", spell(name)),
@@ -110,7 +120,7 @@ impl Proof<'_> {
         let items = Vec::from_iter(items).join(",");
         let list = quote(format!("{}={items}@{stamp:08x}", with_schema(self.table)));
         let reason = format!(
-            "a name in the next change may mean a hidden column: the catalog cannot prove which column had each name with a `?`. \
+            "{lapse}a name in the next change may mean a hidden column: the catalog cannot prove which column had each name with a `?`. \
              Renames cause this, and so do harmless migrations, such as a drop or a rewrite beside a shown column that was added, altered \
              or granted again. An idle slot on the server keeps old migrations in view. Restart the consumer with `--earlier {list}`. \
              The list has the change's columns in order: compare it with the table before and after each migration. If both fit, it \
@@ -120,7 +130,6 @@ impl Proof<'_> {
              the answer, and asks again if it must. You can remove the flags once the consumer has caught up and has run again after a \
              CHECKPOINT. If a flag is still needed, the consumer asks again, and loses nothing"
         );
-        let table = self.table.to_string();
-        Error::Table { table, reason }
+        Err(self.table.unfit(reason))
     }
 }
