@@ -356,14 +356,15 @@ class RowsTest(test_page.BrowserTest, CommandTest):
             const { x, top, bottom } = document.querySelector("[aria-selected=true]").getBoundingClientRect();
             return [top + 2, bottom - 2].every((y) => document.elementFromPoint(x + 20, y)?.closest("[aria-selected=true]"));
         """
-        for width in [1280, 390]:
-            with self.screen(width):
+        for width, height in [(1280, 800), (390, 800), (844, 390)]:
+            with self.screen(width, height):
                 self.browser.refresh()
                 self.wait(lambda: self.texts(KEYS))
+                run("document.getElementById('table').scrollIntoView({ block: 'nearest' })")
                 with clicking(run("const { x, bottom } = document.getElementById('table').getBoundingClientRect(); return { x: x + 20, y: bottom - 10 }")):
                     pass
                 self.wait(lambda: "x" * 2003 in self.texts(".fields > * > *") and run(is_in_view))
-                self.picture(f"last-row-{width}", width, at_top=True)
+                self.picture(f"last-row-{width}", width, height, at_top=True)
 
     def test_a_search_without_a_table_gets_a_hint(self):
         self.sql("INSERT INTO items(id) VALUES(12345)")
