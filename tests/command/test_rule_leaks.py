@@ -105,6 +105,22 @@ class Tenants(Leaks):
             self.explain([f"grant boards{nth}.owner=token.sub", f"grant cards.board=boards{nth}.{column}"])
             self.explain(["grant cards.id=token.sub", f"grant boards{nth}.{column}=cards.board"])
 
+    def test_a_partial_index_makes_no_id_unique(self):
+        self.create_tenants(key="")
+        self.commit("CREATE UNIQUE INDEX ids ON boards(id) WHERE owner = 7")
+        self.assertIn("`boards.id` is only a part", self.refused(*BOARDS, "grant cards.board=boards.id"))
+
+    def test_a_list_gets_its_tenant_through_a_set(self):
+        self.create_tenants(key="")
+        self.commit(
+            "CREATE TABLE files(tenant integer, id integer, boards json, tag text, PRIMARY KEY(tenant, id))",
+            "INSERT INTO files VALUES(1, 5, '[1]', ''), (2, 6, '[1]', ''), (1, 7, '[2]', '')",
+        )
+        self.install("clock", "boards", "files")
+        rule = "grant files.tenant=seen.tenant and files.id=seen.id and files.tenant=token.org"
+        self.serve_rules(*BOARDS, "set seen=files", "grant seen.boards has boards.id if across tenant", "key files=", rule)
+        self.assertEqual(self.rows("files", ANN, org=1), ["files/1,5"])
+
     def test_a_tenant_may_have_another_name(self):
         self.create_tenants()
         self.commit(
@@ -373,6 +389,12 @@ class SqliteTenantTest(Tenants, tracker.Sqlite):
 class PostgresTenantTest(Tenants, tracker.Postgres):
     def add_foreign_key(self):
         return ["ALTER TABLE cards ADD FOREIGN KEY(tenant, board) REFERENCES boards"]
+
+    def test_an_invalid_index_makes_no_id_unique(self):
+        self.create_tenants(key="")
+        # A failed `CREATE INDEX CONCURRENTLY` leaves such an index.
+        self.commit("DELETE FROM boards", "CREATE UNIQUE INDEX ids ON boards(id)", "UPDATE pg_index SET indisvalid = false WHERE indexrelid = 'ids'::regclass")
+        self.assertIn("`boards.id` is only a part", self.refused(*BOARDS, "grant cards.board=boards.id"))
 
     def test_a_parents_longer_key_stops_the_rows(self):
         self.lengthen_parents_key(*self.add_foreign_key())

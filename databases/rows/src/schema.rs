@@ -83,7 +83,7 @@ pub struct Column {
     pub labels: Vec<String>,
     /// Whether it belongs to a declared primary key, rather than to a unique index that serves as the key.
     pub is_primary: bool,
-    /// Whether it is the only column of a primary key or a unique index, which may be partial.
+    /// Whether it is the only column of a primary key, or of a unique index that covers all rows.
     pub is_unique: bool,
     /// The type of the elements, if this is an array of PostgreSQL.
     pub element: Option<Kind>,

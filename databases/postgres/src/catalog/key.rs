@@ -59,9 +59,9 @@ pub(crate) fn identifies_rows(member: &str) -> String {
     )
 }
 
-/// An expression for whether a row of `pg_attribute` is the only column of a unique index.
+/// An expression for whether a row of `pg_attribute` is the only column of a unique index that covers all rows.
 pub(super) const IS_UNIQUE: &str = "EXISTS(SELECT FROM pg_index i
-    WHERE i.indrelid = attrelid AND i.indisunique AND i.indnkeyatts = 1 AND i.indkey[0] = attnum)";
+    WHERE i.indrelid = attrelid AND i.indisunique AND i.indisvalid AND i.indpred IS NULL AND i.indnkeyatts = 1 AND i.indkey[0] = attnum)";
 
 /// An expression for the foreign keys that contain a row of `pg_attribute`, as JSON for [`parse_foreign_keys`].
 ///

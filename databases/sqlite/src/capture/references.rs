@@ -20,7 +20,7 @@ const TARGET: &str = "SELECT target.name, \
 
 /// The columns that are unique by themselves. A rowid has no index.
 const UNIQUE: &str = "SELECT min(part.name) FROM pragma_index_list(?1) AS list, pragma_index_info(list.name) AS part \
-        WHERE list.\"unique\" GROUP BY list.name HAVING count(*) = 1 AND count(part.name) = 1 \
+        WHERE list.\"unique\" AND NOT list.partial GROUP BY list.name HAVING count(*) = 1 AND count(part.name) = 1 \
     UNION SELECT name FROM pragma_table_xinfo(?1) \
         WHERE pk = 1 AND NOT EXISTS (SELECT 1 FROM pragma_table_xinfo(?1) WHERE pk > 1)";
 
