@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use kvwatch::mirror::{Snapshot, SnapshotReader, SnapshotRequest};
 use kvwatch::{Bookmark, Lineage, Selector};
-use tokio::task::AbortHandle;
+use tokio::task::JoinSet;
 
 use super::error::ClientError;
 use super::session::{Session, contains};
@@ -31,20 +31,11 @@ impl SnapshotReader for StateReader {
 
     async fn read(&mut self, request: SnapshotRequest) -> Result<Snapshot, ClientError> {
         let (shared, keys) = (Arc::clone(&self.0), request.selector().clone());
-        let task = self
-            .0
-            .runtime
-            .spawn(async move { read(&shared, keys).await });
-        let _abort = AbortOnDrop(task.abort_handle());
-        task.await.unwrap_or(Err(ClientError::Closed))
-    }
-}
-
-struct AbortOnDrop(AbortHandle);
-
-impl Drop for AbortOnDrop {
-    fn drop(&mut self) {
-        self.0.abort();
+        // The set aborts the read if this future is dropped.
+        let mut tasks = JoinSet::new();
+        tasks.spawn_on(async move { read(&shared, keys).await }, &self.0.runtime);
+        let joined = tasks.join_next().await.and_then(Result::ok);
+        joined.unwrap_or(Err(ClientError::Closed))
     }
 }
 
