@@ -3,11 +3,8 @@
 //! The first request on the stream creates the watch. Each later request is a *progress request*, which asks etcd for an
 //! empty response with the revision that the watch has reached.
 
-use std::pin::Pin;
-use std::task::{Context, Poll};
-
-use futures_core::Stream;
 use tokio::sync::mpsc;
+use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::wire::etcdserverpb::watch_request::RequestUnion;
@@ -21,14 +18,11 @@ pub(crate) struct OpenWatch {
     responses: Streaming<WatchResponse>,
 }
 
-/// The requests of the stream, which stays open.
-pub(crate) struct Requests(mpsc::Receiver<WatchRequest>);
-
 impl OpenWatch {
     /// Opens a stream with `call`, and sends `create` as its first request.
     pub(crate) async fn open<F>(
         create: WatchCreateRequest,
-        call: impl FnOnce(Request<Requests>) -> F,
+        call: impl FnOnce(Request<ReceiverStream<WatchRequest>>) -> F,
     ) -> Result<Self, Status>
     where
         F: Future<Output = Result<Response<Streaming<WatchResponse>>, Status>>,
@@ -38,7 +32,8 @@ impl OpenWatch {
         let _ = requests.try_send(WatchRequest {
             request_union: Some(RequestUnion::CreateRequest(create)),
         });
-        let responses = call(Request::new(Requests(receiver))).await?.into_inner();
+        let stream = Request::new(ReceiverStream::new(receiver));
+        let responses = call(stream).await?.into_inner();
         Ok(Self {
             requests,
             responses,
@@ -66,13 +61,5 @@ impl OpenWatch {
         let _ = self.requests.try_send(WatchRequest {
             request_union: Some(request),
         });
-    }
-}
-
-impl Stream for Requests {
-    type Item = WatchRequest;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<WatchRequest>> {
-        self.0.poll_recv(cx)
     }
 }
