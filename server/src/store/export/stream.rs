@@ -1,16 +1,13 @@
 //! A snapshot on its way to a client.
 
+use std::iter;
 use std::path::PathBuf;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
 
-use bytes::Bytes;
-use flume::r#async::RecvStream;
-use futures_core::Stream;
 use kvwatch::Revision;
 use kvwatch_etcd::{SnapshotFile, StoreError};
 use tokio::sync::oneshot;
+use tonic::codegen::tokio_stream::{self, StreamExt as _};
 
 use super::delivery::Delivery;
 use super::turns::Turns;
@@ -37,7 +34,7 @@ pub(crate) async fn stream(
     let bytes = backup.bytes();
     let revision = backup.revision();
     let (sender, parts) = flume::bounded(PARTS);
-    let (fail, failure) = oneshot::channel();
+    let (fail, mut failure) = oneshot::channel::<StoreError>();
     tokio::task::spawn_blocking(move || {
         let mut delivery = Delivery::new(sender, turn, Folder::existing(&directory), directory);
         if let Err(error) = catch(|| delivery.write(backup)).and_then(|()| delivery.flush()) {
@@ -46,21 +43,9 @@ pub(crate) async fn stream(
         }
         drop(delivery);
     });
-    let parts = parts.into_stream();
-    Ok((SnapshotFile::new(bytes, Parts { parts, failure }), revision))
-}
-
-struct Parts {
-    parts: RecvStream<'static, Bytes>,
-    /// Set before `parts` ends.
-    failure: oneshot::Receiver<StoreError>,
-}
-
-impl Stream for Parts {
-    type Item = Result<Bytes, StoreError>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let part = ready!(Pin::new(&mut self.parts).poll_next(cx)).map(Ok);
-        Poll::Ready(part.or_else(|| self.failure.try_recv().ok().map(Err)))
-    }
+    // The failure is sent before `parts` ends, and is read only afterwards.
+    let failure = iter::from_fn(move || failure.try_recv().ok().map(Err));
+    let parts = parts.into_stream().map(Ok);
+    let file = SnapshotFile::new(bytes, parts.chain(tokio_stream::iter(failure)));
+    Ok((file, revision))
 }
