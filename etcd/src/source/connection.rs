@@ -164,28 +164,24 @@ impl Connection {
         Ok(())
     }
 
+    fn kv(&self) -> KvClient<TimedChannel> {
+        KvClient::new(self.channel.clone()).max_decoding_message_size(self.message_bytes)
+    }
+
     /// Reads keys.
     pub(super) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
-        let kv = KvClient::new(self.channel.clone()).max_decoding_message_size(self.message_bytes);
-        self.call(request, |request| {
-            let mut kv = kv.clone();
-            async move { kv.range(request).await }
-        })
-        .await
+        let send = |request: Request<RangeRequest>| async move { self.kv().range(request).await };
+        self.call(request, send).await
     }
 
     /// Runs these operations in one transaction.
     pub(super) async fn transaction(&self, success: Vec<RequestOp>) -> Result<TxnResponse, Status> {
-        let kv = KvClient::new(self.channel.clone()).max_decoding_message_size(self.message_bytes);
         let transaction = TxnRequest {
             success,
             ..TxnRequest::default()
         };
-        self.call(transaction, |request| {
-            let mut kv = kv.clone();
-            async move { kv.txn(request).await }
-        })
-        .await
+        let send = |request: Request<TxnRequest>| async move { self.kv().txn(request).await };
+        self.call(transaction, send).await
     }
 
     /// Sets `abilities` and `is_grpc_proxy`, and reads the cluster's ID, term and revision.
