@@ -151,7 +151,7 @@ enum State {
     Searching,
 }
 
-fn revision_of(event: &Event) -> Revision {
+pub(super) fn revision_of(event: &Event) -> Revision {
     let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
     revision.cast_unsigned()
 }

@@ -15,6 +15,7 @@ use tonic::{Code, Status};
 
 use super::answers::{is_compacted, is_too_large};
 use super::connection::Connection;
+use super::machine::revision_of;
 use crate::wire::etcdserverpb::request_op::Request;
 use crate::wire::etcdserverpb::response_op::Response;
 use crate::wire::etcdserverpb::{RangeRequest, RequestOp, WatchResponse};
@@ -43,10 +44,6 @@ pub(super) struct Bulk {
     failed: Option<Instant>,
 }
 
-fn revision_of(event: &Event) -> i64 {
-    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
-}
-
 impl Bulk {
     /// Notes how many revisions a new watch is behind.
     pub(super) fn note_distance(&mut self, revisions: Revision) {
@@ -58,12 +55,7 @@ impl Bulk {
     /// Checks the events of a watch response for a bulk write.
     pub(super) fn note_events(&mut self, events: &[Event], cursor: Revision) {
         // A new watch repeats the last transaction, which is no new bulk write.
-        let is_known = |event: &Event| {
-            event
-                .kv
-                .as_ref()
-                .is_none_or(|kv| kv.mod_revision.cast_unsigned() <= cursor)
-        };
+        let is_known = |event: &Event| revision_of(event) <= cursor;
         let events = &events[events.partition_point(is_known)..];
         let mut transactions = events.chunk_by(|a, b| revision_of(a) == revision_of(b));
         if events.len() >= BULK_RESPONSE || transactions.any(|it| it.len() >= BULK_TRANSACTION) {
