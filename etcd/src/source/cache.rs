@@ -171,24 +171,19 @@ impl Cache {
         self.stamps().map(|(key, _)| key)
     }
 
-    /// Adds a key of a list, without its value.
-    pub(super) fn add_name(&mut self, kv: &KeyValue) {
-        self.put(kv);
-    }
-
     /// Adds a key of a list, with its value if values are kept.
     pub(super) fn add(&mut self, kv: &KeyValue, encode: fn(&KeyValue) -> Bytes) {
         if let Some(values) = &mut self.values {
             let revision = kv.mod_revision.cast_unsigned();
             values.insert_at(own(&kv.key), encode(kv), revision);
         }
-        self.put(kv);
+        self.add_name(kv);
     }
 
     /// Applies a watch event, given as etcd's `kv` and the resulting `change`.
     pub(super) fn apply(&mut self, kv: &KeyValue, change: &Change) {
         if change.value().is_some() {
-            self.put(kv);
+            self.add_name(kv);
         } else {
             match &mut self.keys {
                 Keys::Counted(count) => *count = count.saturating_sub(1),
@@ -200,7 +195,8 @@ impl Cache {
         }
     }
 
-    fn put(&mut self, kv: &KeyValue) {
+    /// Adds or updates a key, without its value.
+    pub(super) fn add_name(&mut self, kv: &KeyValue) {
         match &mut self.keys {
             // Only a put with version 1 creates a key.
             Keys::Counted(count) => *count += u64::from(kv.version == 1),

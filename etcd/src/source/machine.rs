@@ -297,7 +297,7 @@ impl Machine {
                 revision: listing.revision,
                 // Values are needed for a difference and for a cache of values. The first list has no difference,
                 // and neither has a list that skips an oversized value.
-                keys_only: (self.cursor == 0 || listing.lacks_values())
+                keys_only: (self.cursor == 0 || listing.misses_value)
                     && self.config.cache == SourceCache::Keys,
             },
             State::Verifying => Call::Verify {

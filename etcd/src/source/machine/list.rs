@@ -62,8 +62,8 @@ pub(super) struct Listing {
     cluster: Option<(u64, u64)>,
     /// The values that do not fit into a message.
     left_out: Vec<ValueTooLarge>,
-    /// Whether the difference would need an oversized value.
-    misses_value: bool,
+    /// Whether the difference would need an oversized value. The list then needs no values for a difference.
+    pub(super) misses_value: bool,
 }
 
 impl Listing {
@@ -84,11 +84,6 @@ impl Listing {
     pub(super) fn leave_out(&mut self, too_large: Vec<ValueTooLarge>) {
         self.misses_value = !too_large.is_empty();
         self.left_out = too_large;
-    }
-
-    /// Whether an oversized value rules out a difference, so that the list needs no values for one.
-    pub(super) fn lacks_values(&self) -> bool {
-        self.misses_value
     }
 
     /// Notes a page's header. The first page fixes the revision for all later pages.
