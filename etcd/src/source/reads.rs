@@ -195,13 +195,11 @@ impl KeyRange {
     /// The keys that are in both ranges, if there can be any.
     fn intersection(&self, other: &Self) -> Option<Self> {
         // `End::Key` marks a range of a single key, which the other range either contains or not.
-        if self.end() == &End::Key || other.end() == &End::Key {
-            let (one, rest) = if self.end() == &End::Key {
-                (self, other)
-            } else {
-                (other, self)
-            };
-            return rest.contains(one.start()).then(|| one.clone());
+        if self.end() == &End::Key {
+            return other.contains(self.start()).then(|| self.clone());
+        }
+        if other.end() == &End::Key {
+            return self.contains(other.start()).then(|| other.clone());
         }
         let end = match (self.end(), other.end()) {
             (End::Before(a), End::Before(b)) => a.min(b).clone(),
