@@ -18,6 +18,14 @@ pub(crate) const NUMBER: u64 = 3;
 /// The format that this release writes.
 pub(crate) const WRITTEN: u64 = 2;
 
+/// The checksum of a number and the bytes that follow it, for the journal's frames and marks.
+pub(crate) fn checksum(number: u64, rest: &[u8]) -> u32 {
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(&number.to_le_bytes());
+    hasher.update(rest);
+    hasher.finalize()
+}
+
 /// Appends the number, behind a checksum of its own.
 pub(crate) fn put_number(number: u64, bytes: &mut Vec<u8>) {
     bytes.put_u32_le(crc32fast::hash(&number.to_le_bytes()));

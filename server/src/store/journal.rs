@@ -24,6 +24,7 @@ use redb::StorageBackend;
 
 pub(crate) use self::marks::Label;
 use self::marks::{Marks, Verdict};
+use super::format::checksum;
 
 /// The length in bytes at which the journal is full. A single longer commit makes it longer.
 ///
@@ -255,13 +256,6 @@ fn frame<'f>(content: &mut &'f [u8]) -> Option<(u64, &'f [u8])> {
     }
     *content = rest;
     Some((number, rows))
-}
-
-fn checksum(number: u64, rows: &[u8]) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&number.to_le_bytes());
-    hasher.update(rows);
-    hasher.finalize()
 }
 
 #[cfg(test)]

@@ -131,7 +131,7 @@ pub(super) fn write_at(
     number: u64,
 ) -> io::Result<()> {
     let mut mark = Vec::with_capacity(2 * LENGTH);
-    mark.put_u32_le(checksum(store, number));
+    mark.put_u32_le(format::checksum(store, &number.to_le_bytes()));
     mark.put_u64_le(store);
     mark.put_u64_le(number);
     format::put_number(format::WRITTEN, &mut mark);
@@ -143,14 +143,7 @@ fn decode(mut mark: &[u8]) -> Option<(u64, u64)> {
     let sum = mark.try_get_u32_le().ok()?;
     let store = mark.try_get_u64_le().ok()?;
     let number = mark.try_get_u64_le().ok()?;
-    (sum == checksum(store, number)).then_some((store, number))
-}
-
-fn checksum(store: u64, number: u64) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&store.to_le_bytes());
-    hasher.update(&number.to_le_bytes());
-    hasher.finalize()
+    (sum == format::checksum(store, &number.to_le_bytes())).then_some((store, number))
 }
 
 #[cfg(test)]
