@@ -138,17 +138,16 @@ fn tcp(text: &str) -> Result<Place, String> {
 
 impl fmt::Display for ListenAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match (&self.place, self.has_tls) {
-            (Place::Unix(path), _) => return write!(f, "unix://{}", path.display()),
-            (_, None) => {}
-            (_, Some(false)) => f.write_str("http://")?,
-            (_, Some(true)) => f.write_str("https://")?,
-        }
+        let scheme = match self.has_tls {
+            None => "",
+            Some(false) => "http://",
+            Some(true) => "https://",
+        };
         match &self.place {
-            Place::Tcp(address) => write!(f, "{address}"),
-            Place::Named(host, port) => write!(f, "{host}:{port}"),
-            Place::Everywhere(port) => write!(f, ":{port}"),
-            Place::Unix(_) => Ok(()),
+            Place::Tcp(address) => write!(f, "{scheme}{address}"),
+            Place::Named(host, port) => write!(f, "{scheme}{host}:{port}"),
+            Place::Everywhere(port) => write!(f, "{scheme}:{port}"),
+            Place::Unix(path) => write!(f, "unix://{}", path.display()),
         }
     }
 }

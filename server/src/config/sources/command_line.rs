@@ -34,13 +34,11 @@ pub(super) fn read(words: Vec<OsString>, names: &Names<'_>) -> (Vec<OsString>, V
 
 /// The name and the value in a word, if the name is known.
 fn flag(word: &OsString, names: &Names<'_>) -> Option<(String, Option<OsString>)> {
-    let (text, value) = match word.to_str() {
-        Some(text) => match text.split_once('=') {
-            Some((name, value)) => (name, Some(value.into())),
-            None => (text, None),
-        },
-        // A path may be in no encoding.
-        None => return None,
+    // A path may be in no encoding.
+    let word = word.to_str()?;
+    let (text, value) = match word.split_once('=') {
+        Some((name, value)) => (name, Some(value.into())),
+        None => (word, None),
     };
     let name = text.strip_prefix("--").or_else(|| text.strip_prefix('-'))?;
     let is_long = name.len() > 1 && names.knows(name);
