@@ -129,7 +129,11 @@ impl Feed {
         source: Source,
         mirror: impl Fn() -> Option<SourceMirror> + Send + Sync + 'static,
     ) -> Self {
-        Self::following(source, mirror).monitored()
+        let mut feed = Self::following(source, mirror);
+        if let Served::Source(followed) = &feed.served {
+            feed.monitored = Some(Arc::clone(followed));
+        }
+        feed
     }
 
     /// Adds the barrier and the column types of the source's database.
@@ -145,13 +149,6 @@ impl Feed {
     ) -> Self {
         let mirror = Box::new(mirror);
         Self::serving(Served::Source(Arc::new(Followed { source, mirror })))
-    }
-
-    fn monitored(mut self) -> Self {
-        if let Served::Source(followed) = &self.served {
-            self.monitored = Some(Arc::clone(followed));
-        }
-        self
     }
 
     /// Serves a source that replaces its hub after a restore. Each request calls `current` for the hub, and for a
