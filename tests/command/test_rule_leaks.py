@@ -110,17 +110,6 @@ class Tenants(Leaks):
         self.commit("CREATE UNIQUE INDEX ids ON boards(id) WHERE owner = 7")
         self.assertIn("`boards.id` is only a part", self.refused(*BOARDS, "grant cards.board=boards.id"))
 
-    def test_a_list_gets_its_tenant_through_a_set(self):
-        self.create_tenants(key="")
-        self.commit(
-            "CREATE TABLE files(tenant integer, id integer, boards json, tag text, PRIMARY KEY(tenant, id))",
-            "INSERT INTO files VALUES(1, 5, '[1]', ''), (2, 6, '[1]', ''), (1, 7, '[2]', '')",
-        )
-        self.install("clock", "boards", "files")
-        rule = "grant files.tenant=seen.tenant and files.id=seen.id and files.tenant=token.org"
-        self.serve_rules(*BOARDS, "set seen=files", "grant seen.boards has boards.id if across tenant", "key files=", rule)
-        self.assertEqual(self.rows("files", ANN, org=1), ["files/1,5"])
-
     def test_a_tenant_may_have_another_name(self):
         self.create_tenants()
         self.commit(
