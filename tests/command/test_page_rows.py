@@ -356,7 +356,7 @@ class RowsTest(test_page.BrowserTest, CommandTest):
             const { x, top, bottom } = document.querySelector("[aria-selected=true]").getBoundingClientRect();
             return [top + 2, bottom - 2].every((y) => document.elementFromPoint(x + 20, y)?.closest("[aria-selected=true]"));
         """
-        for width, height in [(1280, 800), (390, 800), (844, 390)]:
+        for width, height in [(1280, 800), (390, 800), (844, 390), (932, 430)]:
             with self.screen(width, height):
                 self.browser.refresh()
                 self.wait(lambda: self.texts(KEYS))
