@@ -108,8 +108,8 @@ impl Proof<'_> {
                 if answer.stamp == stamp {
                     return Ok(answer);
                 }
-                lapse = "your --earlier for these names has lapsed, because the table's columns or rights have changed. A name that \
-                         it shows may be hidden now, so decide each `?` again. As before, ";
+                lapse = "your --earlier for these names has lapsed, because the table's columns, your rights or --columns have changed. \
+                         A name that it shows may be hidden now, so decide each `?` again. As before, ";
             }
         }
         let items = self.names.iter().map(|name| match self.judge(name) {
