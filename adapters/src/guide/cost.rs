@@ -4,10 +4,10 @@
 //! [`Filter`](crate::Filter).
 //!
 //! [apply-loop-benchmark]: https://github.com/kvwatch/kvwatch/blob/main/docs/internals/benchmark-tables.md#the-apply-loop-of-an-idle-raft-node
-//! [crowd-benchmark]: https://github.com/kvwatch/kvwatch/blob/main/docs/benchmarks.md#a-crowd-of-watchers
+//! [crowd-benchmark]: https://github.com/kvwatch/kvwatch/blob/main/docs/internals/benchmark-details.md#a-crowd-of-watchers
 //! [isolation]: crate::guide::guarantees#a-task-blocks-or-a-thread-gets-no-cpu-time
 //! [resume-benchmark]: https://github.com/kvwatch/kvwatch/blob/main/docs/internals/benchmark-tables.md#a-watcher-that-catches-up-from-the-history
-//! [resumes-benchmark]: https://github.com/kvwatch/kvwatch/blob/main/docs/internals/benchmark-details.md#large-transactions-and-resumes
+//! [resumes-benchmark]: https://github.com/kvwatch/kvwatch/blob/main/docs/internals/benchmark-details.md#a-crowd-of-watchers
 //! [setups-benchmark]: https://github.com/kvwatch/kvwatch/blob/main/docs/internals/benchmark-tables.md#shared-runtimes-shared-events-and-borrowed-keys
 //! [visible]: crate::guide::guarantees#a-published-event-is-not-visible-yet
 #![doc = include_str!("cost.md")]

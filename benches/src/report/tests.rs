@@ -68,11 +68,8 @@ fn readme_repeats_the_summary() {
 fn summary_repeats_the_appendix() {
     let summary = read(page::FILE);
     let appendix = read(&format!("{}/{}", page::APPENDIX_DIRECTORY, page::APPENDIX));
-    // The appendix has only an overview of the sweep. A new row reaches the pages with the next `make bench`.
-    let mut rows = headline_rows();
-    rows.retain(|row| row.cell.is_none() && cells(&summary, row.headline.unwrap()).is_some());
-    assert!(rows.len() > 20);
-    for row in rows {
+    // The appendix has only an overview of the sweep.
+    for row in headline_rows().iter().filter(|row| row.cell.is_none()) {
         let short = cells(&summary, row.headline.unwrap()).expect(&row.name);
         let title = format!("{}, {}", row.name, page::unit_name(row.unit));
         let full = cells(&appendix, &title).expect(&row.name);
