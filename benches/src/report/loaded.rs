@@ -26,7 +26,8 @@ pub(super) fn table(rows: &[&Row]) -> String {
 
 const LIMIT_HEAD: &str = "\
 With one watcher per key, each write is one delivery. The writes of the same node without any watch are therefore the limit for every
-engine: where kvwatch reaches over half of them, no engine can deliver twice as many events.
+engine: where kvwatch reaches over half of them, no engine can deliver twice as many events. This table comes from runs of its own, so
+kvwatch's figures differ from those above.
 
 | clients; keys × watchers per key | no watches, M writes/s | kvwatch, M writes/s | share of the limit |
 | --- | --- | --- | --- |

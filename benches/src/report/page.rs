@@ -38,7 +38,7 @@ row with each other, not with another machine's.
 - kvwatch runs with its defaults, a history included, and with the feature `tokio`. Tasks receive with `recv_async`. `make bench W='w1 --options'` adds rows for other options.
 - *Polled* watchers flatter every peer: one thread drains them all, and knows which has the next event.
 - The row with 1,000 *waiting tasks* depends on the flow control. Here, a publisher with 8,192 events in flight sleeps until half of
-  them are received. With other flow control, or none, kvwatch's lead over direct can shrink to a tie.
+  them are received. With other flow control, or none, the ratio to direct changes.
 - *Long values* come in bursts of 1,024 events with random keys, from a thread to tasks on one worker. The clock runs from a burst's
   first publish to its last receipt.
 - On a *busy* runtime, eight pairs of tasks pass messages, and delays from task to task are counted in those. These rows need the feature `tokio`.
@@ -119,12 +119,14 @@ pub(super) fn speed(rows: &[Row], machine: &str) -> String {
     format!(
         "{table}\n`make bench` measures these medians in three runs, on {hardware} A row without a bold figure is a tie. On the loaded node, \
          clients await their writes, one task applies them, and tasks watch. Its figures are means over four shapes with 100 watchers per key, \
-         and over ten others with up to 100,000 watchers.\n\n\
+         and over ten others with up to 100,000 watchers. \
+         Only delivered events count: under this load, all but direct can lose some, and kvwatch reports that as a lag.\n\n\
          - *d-engine* is the watch manager of the Raft engine `d-engine-core`.\n\
          {definitions}\n\
          The last three rows are among kvwatch's largest losses. On an idle tokio runtime, a publish dispatches its own events, and wakes another \
          worker thread, which costs a system call. In return, a watcher that blocks cannot stall the publisher.\n\
-         [`inline_dispatch(false)` with the dispatcher as a task](docs/library/cost.md#keep-an-apply-loop-short) shortens the apply loop's own time to {as_task}.\n\
+         [`inline_dispatch(false)` with the dispatcher as a task](docs/library/cost.md#keep-an-apply-loop-short) shortens the apply loop's own time to {as_task}, \
+         but gives up that protection.\n\
          Two busy workers accept only about 10,000 wakes per second from other threads, so \
          [give such watchers a runtime of their own](docs/library/guarantees.md#a-thread-wakes-tasks-on-a-busy-tokio-runtime).\n\
          Above about 100,000 publishes per second, one watcher polls between events, and keeps a core busy. \
