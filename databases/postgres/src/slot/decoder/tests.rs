@@ -17,7 +17,7 @@ fn access() -> Access {
     });
     let access = json!({
         "reads_all": false, "has_row_security": false, "has_primary_key": true, "index": 1, "role": "app",
-        "is_replaced": false, "columns": Vec::from_iter(columns), "dropped": [],
+        "is_replaced": false, "columns": Vec::from_iter(columns), "dropped": [], "last_number": 3,
     });
     serde_json::from_value(access).unwrap()
 }
