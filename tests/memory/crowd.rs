@@ -1,7 +1,7 @@
-//! The memory of a crowd: its parts of a large transaction, and the indexes that its resumes build.
+//! The memory of a crowd: its parts of transactions, and the indexes that its resumes build.
 
 use kvwatch::{Builder, Change, Filter, Selector, WatchOptions, Watcher};
-use kvwatch_tests::HANG;
+use kvwatch_tests::{HANG, Rng};
 
 use crate::{ALONE, HEAP};
 
@@ -272,4 +272,30 @@ fn bounded_history_counts_its_indexes() {
     let indexes = HEAP.allocated() - start;
     assert!(indexes > 4 * history.events, "{indexes} bytes");
     assert!(history.bytes + indexes <= LIMIT, "{history:?}, {indexes}");
+}
+
+/// The bytes that are allocated while paused users hold the changes of their own 5 of 30 teams.
+fn bytes_of_paused_users(users: usize) -> usize {
+    let start = HEAP.allocated();
+    let mut rng = Rng::new(1);
+    let mut team = || format!("team/{:02}/", rng.next_below(30));
+    let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
+    let watchers: Vec<_> = (0..users)
+        .map(|_| Selector::any((0..5).map(|_| Selector::prefix(team()))))
+        .map(|teams| hub.watch(teams).unwrap())
+        .collect();
+    for _ in 0..120 {
+        let changes = (0..16).map(|row| Change::put(format!("{}{row}", team()), vec![0; 400]));
+        publisher.publish_transaction(changes).unwrap();
+    }
+    assert!(watchers.iter().all(|watcher| watcher.len() > 50));
+    HEAP.allocated() - start
+}
+
+#[test]
+fn paused_crowd_shares_small_transactions() {
+    let _alone = ALONE.lock();
+    let per_user = bytes_of_paused_users(1_000) / 1_000;
+    // If each user copied its part of each transaction, it would take over 30 KiB.
+    assert!(per_user < 16 * 1024, "{per_user} bytes");
 }

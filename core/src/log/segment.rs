@@ -189,7 +189,7 @@ impl Run {
     }
 
     /// Whether the run is a small part of a large segment, and its copy takes at most `max_bytes`.
-    fn is_sparse(&self, max_bytes: usize) -> bool {
+    pub(crate) fn is_sparse(&self, max_bytes: usize) -> bool {
         if self.bytes() < MIN_DETACH_BYTES || self.len() * SPARSE_FACTOR > self.records.len() {
             return false;
         }

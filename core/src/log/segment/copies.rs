@@ -11,7 +11,7 @@ use super::{Matches, Run, Segment};
 /// Watchers of the same records share one copy. Each queue is still charged for all of it.
 #[derive(Debug, Default)]
 pub(crate) struct Copies {
-    /// The bytes that all queues may still copy beyond their capacity.
+    /// The bytes that all queues may still copy although they could share the segment.
     budget: usize,
     /// Watchers of the same keys are mostly dispatched one after the other, so this finds most copies.
     last: Option<Copied>,
