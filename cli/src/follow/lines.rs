@@ -271,16 +271,8 @@ mod tests {
     use super::*;
 
     fn json(key: &[u8], value: &[u8]) -> String {
-        let (kind, revision, value) = ("put", 7, Some(value));
         let mut out = Vec::new();
-        let line = Line {
-            kind,
-            revision,
-            key,
-            value,
-            prev: PrevValue::Unavailable,
-            more: "",
-        };
+        let line = plain("put", 7, key, Some(value));
         line.write_json(&mut out, true).unwrap();
         let line = String::from_utf8(out).unwrap();
         line.replace(r#"{"type":"put","revision":"7","#, "")
