@@ -145,7 +145,7 @@ pub(crate) struct Run {
 
 /// A run is sparse if its segment is at least this many times larger.
 const SPARSE_FACTOR: usize = 8;
-/// Segments below this size are not worth detaching from. A default queue can hold one per event.
+/// A run of a smaller segment is never sparse, because a default queue can hold one such segment per event.
 const MIN_DETACH_BYTES: usize = 2 * 1024;
 /// For fewer records, a copy is so cheap that sharing gains nothing.
 pub(crate) const MIN_SHARED: usize = 8;
@@ -178,16 +178,6 @@ impl Run {
         self.records.len() > LARGE_EVENTS && self.len() >= MIN_SHARED
     }
 
-    /// Copies a sparse run of at most `max_bytes` out of its segment, so that it does not keep the whole segment
-    /// in memory.
-    pub(crate) fn detach_if_sparse(self, max_bytes: usize) -> Self {
-        if self.is_sparse(max_bytes) {
-            self.detach()
-        } else {
-            self
-        }
-    }
-
     /// Whether the run is a small part of a large segment, and its copy takes at most `max_bytes`.
     pub(crate) fn is_sparse(&self, max_bytes: usize) -> bool {
         if self.bytes() < MIN_DETACH_BYTES || self.len() * SPARSE_FACTOR > self.records.len() {
@@ -197,8 +187,8 @@ impl Run {
         own * SPARSE_FACTOR <= self.bytes() && own <= max_bytes
     }
 
-    /// Copies the run into a segment of its own.
-    fn detach(&self) -> Self {
+    /// Copies the run into a segment of its own, so that it does not keep the whole segment in memory.
+    pub(crate) fn detach(&self) -> Self {
         let count = self.len();
         let mut own = Records::sized_for((0..count).map(|nth| self.record(nth)));
         self.copy_into(&mut own);
@@ -410,13 +400,14 @@ mod tests {
     #[test]
     fn sparse_run_of_a_large_segment_is_detached() {
         let segment = segment(&[1, 2, 3, 4, 5, 6, 7, 8, 9, 10], 8 * 1024);
-        let few = Run::new(&segment, Matches::from(3..4)).detach_if_sparse(usize::MAX);
+        let few = Run::new(&segment, Matches::from(3..4));
+        assert!(few.is_sparse(usize::MAX));
+        let few = few.detach();
         assert!(!Arc::ptr_eq(&few.records, &segment.records));
         assert_eq!(revisions(&few), [4]);
         assert!(few.bytes() < segment.bytes() / 8);
-        let many = Run::new(&segment, Matches::from(3..6)).detach_if_sparse(usize::MAX);
-        assert!(Arc::ptr_eq(&many.records, &segment.records));
-        assert_eq!(many.bytes(), segment.bytes());
+        let many = Run::new(&segment, Matches::from(3..6));
+        assert!(!many.is_sparse(usize::MAX));
     }
 
     #[test]
@@ -440,9 +431,10 @@ mod tests {
     #[test]
     fn run_of_half_its_segment_or_more_is_shared_and_a_smaller_one_detached() {
         let segment = segment(&[1, 1, 1, 1, 1, 1, 1, 1], 1024);
-        for (count, shared) in [(8, true), (4, true), (3, false)] {
+        let mut copies = Copies::default();
+        for (count, shared) in [(8, true), (4, true), (4, true), (3, false), (4, true)] {
             let run = Run::new(&segment, Matches::from(0..count));
-            let run = Copies::default().detach_unless_dense(run, usize::MAX);
+            let run = copies.detach_unless_dense(run, usize::MAX);
             assert_eq!(
                 Arc::ptr_eq(&run.records, &segment.records),
                 shared,
@@ -465,7 +457,7 @@ mod tests {
         };
         assert_eq!((0..50).filter(|&nth| queue(nth..nth + 10)).count(), 10);
         assert!(queue(0..7), "this fits into the queue");
-        assert!(is_copied(run(7).detach_if_sparse(capacity)));
-        assert!(!is_copied(run(10).detach_if_sparse(capacity)));
+        assert!(run(7).is_sparse(capacity));
+        assert!(!run(10).is_sparse(capacity));
     }
 }

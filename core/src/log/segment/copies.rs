@@ -17,6 +17,8 @@ pub(crate) struct Copies {
     last: Option<Copied>,
     /// The copies that are [worth sharing](Run::is_worth_sharing), whatever the order of their watchers.
     large: Option<HashMap<Matches, Run>>,
+    /// The last run that was too dense to copy. Otherwise each watcher of a crowd would add up the same bytes.
+    dense: Option<Matches>,
 }
 
 #[derive(Debug)]
@@ -30,8 +32,7 @@ impl Copies {
         Self {
             // Beyond the size of the segment, sharing it takes less memory than further copies.
             budget: segment.bytes(),
-            last: None,
-            large: None,
+            ..Self::default()
         }
     }
 
@@ -57,15 +58,19 @@ impl Copies {
     ///
     /// A new copy above `max_bytes` is charged to the budget, and is made only if the budget covers it.
     pub(crate) fn detach_unless_dense(&mut self, run: Run, max_bytes: usize) -> Run {
-        if run.len() == run.records.len() {
+        if run.len() == run.records.len() || self.dense.as_ref() == Some(&run.matches) {
             return run;
         }
         if let Some(copy) = self.copy_of(&run) {
             return copy.clone();
         }
         let own: usize = (0..run.len()).map(|nth| run.bytes_of(nth)).sum();
+        if own >= run.bytes() / 2 {
+            self.dense = Some(run.matches.clone());
+            return run;
+        }
         let charge = if own > max_bytes { own } else { 0 };
-        if own >= run.bytes() / 2 || charge > self.budget {
+        if charge > self.budget {
             return run;
         }
         self.budget -= charge;

@@ -50,7 +50,7 @@ struct Table {
 }
 
 impl Selections {
-    /// Like [`Run::detach_if_sparse`], but reuses another watcher's copy of the same records, or its list of them.
+    /// Copies a [sparse](Run::is_sparse) run, or reuses another watcher's copy of the same records, or its list of them.
     /// All copies share one budget.
     pub(crate) fn share(&self, mut run: Run, max_bytes: usize) -> Run {
         let mut table = self.0.lock();

@@ -69,12 +69,13 @@ impl Queue {
 
     /// Copies the run out of its segment, if the segment would take too much of the queue's bytes.
     fn copy_if_worthwhile(&self, state: &QueueState, run: Run, copies: &mut Copies) -> Run {
-        let fits = state.bytes + run.bytes() <= self.capacity_bytes;
-        if state.would_keep(&run) || (fits && !run.is_sparse(self.capacity_bytes)) {
+        let segment_fits = state.bytes + run.bytes() <= self.capacity_bytes;
+        if state.would_keep(&run) || (segment_fits && !run.is_sparse(self.capacity_bytes)) {
             // The queue can do without a copy, so every copy counts against the budget that all queues share.
             // Otherwise a crowd whose unions overlap would copy each segment thousands of times.
             copies.detach_unless_dense(run, 0)
-        } else if fits || state.runs.is_empty() {
+        } else if segment_fits || state.runs.is_empty() {
+            // A sparse run is always copied, because its copy is small.
             // An empty queue accepts one revision of any size, so the run may far exceed `capacity_bytes`.
             copies.detach_unless_dense(run, self.capacity_bytes)
         } else {
