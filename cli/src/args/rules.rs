@@ -233,7 +233,7 @@ fn target(text: &str) -> Result<(String, Vec<Comparison>), String> {
         .map(comparison)
         .collect::<Result<_, _>>()?;
     if comparisons.len() > 1 && comparisons.iter().any(|comparison| comparison.is_list) {
-        return Err("`has` stands alone: put it into the rule of a --set, and compare with that set's primary key. That cannot compare \
+        return Err("`has` stands alone: put it into the rule of a --set, and compare with that set's primary key. Such a rule cannot check \
                     the tenant of the list's members: if their ids repeat across tenants, make them unique, or replace the list by a table".into());
     }
     Ok((comparisons[0].table.clone(), comparisons))

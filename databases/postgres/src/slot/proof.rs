@@ -126,9 +126,9 @@ impl Proof<'_> {
              The list has the change's columns in order: compare it with the table before and after each migration. If both fit, it \
              covers both. Delete a `?` if the consumer should show every column that had the name there. Otherwise replace it by `-`, \
              which drops that name's values from all changes with exactly these names. One migration can cause several questions, \
-             so keep any other --earlier. The stamp after `@` stands for today's columns, your rights and --columns. If those change, the \
-             consumer ignores the answer, and asks again if it must. You can remove the flags once the consumer has caught up and has run again after a \
-             CHECKPOINT. If a flag is still needed, the consumer asks again, and loses nothing"
+             so keep any other --earlier. The stamp after `@` stands for the table's columns, and for which of them the consumer \
+             shows. If either changes, the consumer ignores the answer, and asks again if it must. You can remove the flags once \
+             the consumer has caught up and has run again after a CHECKPOINT. If a flag is still needed, the consumer asks again, and loses nothing"
         );
         Err(self.table.unfit(reason))
     }
