@@ -216,8 +216,8 @@ impl WatchOptions {
     /// Sets the maximum number of bytes that queued events keep in memory. Default: the builder's
     /// [`queue_bytes`](crate::Builder::queue_bytes).
     ///
-    /// A queued event can keep the changes of other keys in memory, and their bytes count too. If several slow watchers
-    /// select overlapping keys, a queue can therefore reach this limit before its [`capacity`](Self::capacity).
+    /// A queued event can keep the changes of other keys in memory, and their bytes count too. A queue can therefore
+    /// reach this limit before its [`capacity`](Self::capacity), especially if several slow watchers select overlapping keys.
     /// The limit does not count bookkeeping, which can take some 200 bytes per event.
     ///
     /// An empty queue can exceed the limit in two ways. It accepts one transaction of any size. It also accepts

@@ -9,6 +9,7 @@ use super::{Matches, Run, Segment};
 /// Copies runs out of a segment while it is dispatched, so that queues do not keep the whole segment in memory.
 ///
 /// Watchers of the same records share one copy. Each queue is still charged for all of it.
+/// All runs must belong to one segment.
 #[derive(Debug, Default)]
 pub(crate) struct Copies {
     /// The bytes that all queues may still copy although they could share the segment.

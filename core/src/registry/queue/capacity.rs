@@ -75,7 +75,7 @@ impl Queue {
             // Otherwise a crowd whose unions overlap would copy each segment thousands of times.
             copies.detach_unless_dense(run, 0)
         } else if segment_fits || state.runs.is_empty() {
-            // A sparse run is always copied, because its copy is small.
+            // If the segment fits, the run is sparse here. Its copy is small, so it does not count against the budget.
             // An empty queue accepts one revision of any size, so the run may far exceed `capacity_bytes`.
             copies.detach_unless_dense(run, self.capacity_bytes)
         } else {
